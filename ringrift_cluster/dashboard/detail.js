@@ -15,6 +15,14 @@ const dialog = document.getElementById("detail");
 let said = "";
 let timer = 0;
 
+/** Close the dialog, and its address at once: the browser's event "close" may come after the next click. */
+function close() {
+  clearTimeout(timer);
+  said = "";
+  dialog.close();
+  dispatchEvent(new Event("closed"));
+}
+
 /**
  * A form that asks for a reason, and for `fields`, and sends an order. `send` gets the reason and the values of the fields;
  * it may answer with the address of what it has begun.
@@ -50,7 +58,7 @@ async function tokenForm() {
     forget();
     seen.events = [];
     seen.notable = [];
-    dialog.close();
+    close();
     dispatchEvent(new Event("look"));
   }
   return {
@@ -60,7 +68,7 @@ async function tokenForm() {
       h("form", { class: "order", onsubmit: submit },
         h("input", { name: "secret", type: "password", "aria-label": "Token", autocomplete: "off", autofocus: true, placeholder: "Token" }),
         h("button", null, "Use it")),
-      token.get() && h("button", { onclick: () => { token.set(""); forget(); dialog.close(); dispatchEvent(new Event("look")); } }, "Forget it"),
+      token.get() && h("button", { onclick: () => { token.set(""); forget(); close(); dispatchEvent(new Event("look")); } }, "Forget it"),
     ],
   };
 }
@@ -98,7 +106,7 @@ export async function open() {
   const log = dialog.querySelector("pre");
   const follows = !log || log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
   show(dialog,
-    h("header", { key: "head" }, h("h2", { id: "detail-title" }, page.title), h("button", { onclick: () => dialog.close(), "aria-label": "Close" }, "×")),
+    h("header", { key: "head" }, h("h2", { id: "detail-title" }, page.title), h("button", { onclick: close, "aria-label": "Close" }, "×")),
     h("div", { key: address, class: "body" }, said && h("p", { key: "said", role: "status", class: "said" }, said), page.body));
   if (!dialog.open) dialog.showModal();
   const after = dialog.querySelector("pre");
@@ -106,9 +114,6 @@ export async function open() {
   if (page.live) timer = setTimeout(() => (document.hidden ? (timer = setTimeout(open, REFRESH_MS)) : open()), REFRESH_MS);
 }
 
-dialog.addEventListener("close", () => {
-  clearTimeout(timer);
-  said = "";
-});
-dialog.addEventListener("click", (event) => event.target === dialog && dialog.close());
+dialog.addEventListener("cancel", close);
+dialog.addEventListener("click", (event) => event.target === dialog && close());
 addEventListener("hashchange", () => { said = ""; open(); });

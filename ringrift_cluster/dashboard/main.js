@@ -124,5 +124,5 @@ addEventListener("hashchange", () => {
   place("main").focus({ preventScroll: true });
   turn();
 });
-place("detail").addEventListener("close", () => history.replaceState(null, "", view.address));
+addEventListener("closed", () => history.replaceState(null, "", view.address));
 turn().then(open);

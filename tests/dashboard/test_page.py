@@ -151,6 +151,25 @@ def test_things_are_explained_in_a_dialog_that_the_keyboard_opens_and_closes(pag
     page.wait("No log", "dialog[open]")
 
 
+@pytest.mark.parametrize(
+    "closing", ["dialog.querySelector('header button').click()", "dialog.click()", "dialog.requestClose()"]
+)
+@pytest.mark.parametrize(("address", "words"), [("#job/sp-0.1", "No log"), ("#work/sp-9", "Priority")])
+def test_a_dialog_opens_right_after_one_was_closed(
+    page: Page, url: str, closing: str, address: str, words: str
+) -> None:
+    page.open(f"{url}/#work/sp-9")
+    page.wait("Priority", "dialog[open]")
+    script = f"""
+    const [address, done] = arguments, dialog = document.querySelector('dialog')
+    dialog.addEventListener('close', () => done(location.hash))
+    {closing}
+    location.hash = address
+    """
+    assert page.browser.execute_async_script(script, address) == address
+    page.wait(words, "dialog[open]")
+
+
 def test_a_log_grows_while_it_is_shown(page: Page, url: str, tmp_path: Path) -> None:
     log = JobDir(tmp_path, "sp-0.1", 1).path / "stdout.log"
     log.parent.mkdir(parents=True)
