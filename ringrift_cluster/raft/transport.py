@@ -295,8 +295,6 @@ class Transport:
     async def _dial(self, peer: str) -> None:
         wait_s = RETRY_MIN_S
         failures = 0
-        #: this time without TLS: it was told that the other end does not speak it
-        clear = False
         while not self._stopping and peer in self._addresses:
             if peer < self._node_id and peer not in self._links:
                 # It dials us, unless it has not heard of us yet.
@@ -309,22 +307,28 @@ class Transport:
                 break
             if failures % 2:
                 address = self._elsewhere.get(peer, address)
-            host, port = split_address(address)
-            tls = self._security.client_tls() if self._security.client_tls and not clear else None
+            tls = self._security.client_tls() if self._security.client_tls else None
             try:
-                async with asyncio.timeout(HANDSHAKE_S):
-                    loop = asyncio.get_running_loop()
-                    transport, wire = await loop.create_connection(LinkProtocol, host, port, ssl=tls)
-            except (OSError, TimeoutError) as error:
+                transport, wire = await self._open(*split_address(address), tls)
+            except (OSError, TimeoutError):
                 established = False
-                clear = self._security.clear_too and tls is not None and isinstance(error, NO_TLS)
             else:
                 established = await self._run(wire, transport, peer)
-                clear = False
             failures = 0 if established else failures + 1
             wait_s = RETRY_MIN_S if established else min(2 * wait_s, RETRY_MAX_S)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
         self._dialing.discard(peer)
+
+    async def _open(self, host: str, port: int, tls: ssl.SSLContext | None) -> tuple[asyncio.Transport, LinkProtocol]:
+        """Connect to a voter; while a cluster moves to TLS, without it if the voter does not speak it."""
+        try:
+            async with asyncio.timeout(HANDSHAKE_S):
+                return await asyncio.get_running_loop().create_connection(LinkProtocol, host, port, ssl=tls)
+        except NO_TLS:
+            if tls is None or not self._security.clear_too:
+                raise
+        # At once: a voter that stops resets connections too, and after a pause it may be back and speak TLS.
+        return await self._open(host, port, None)
 
     async def _run(
         self,

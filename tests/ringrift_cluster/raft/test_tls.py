@@ -138,6 +138,17 @@ class Moving(Certified):
         }
 
 
+async def test_a_voter_without_tls_is_dialled_without_it_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for pause in ("RETRY_MIN_S", "RETRY_MAX_S", "LET_DIAL_S"):
+        monkeypatch.setattr(f"ringrift_cluster.raft.transport.{pause}", 3_600)
+    async with Moving(tmp_path) as cluster:
+        cluster.stage["a"] = "both"
+        await cluster.start("b", "a")
+        await until(lambda: cluster.sealed() == {"a": {False}, "b": {False}}, "a link without TLS")
+
+
 async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(tmp_path: Path) -> None:
     async with Moving(tmp_path) as cluster:
         await cluster.start()
