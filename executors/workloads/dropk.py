@@ -52,7 +52,10 @@ class DropK:
         self._columns = np.arange(board.width)
         # In every direction the k - 1 cells on either side of each cell, filled up to a byte's eight.
         self._around = np.full((len(board.directions), self._sentinel + 1, 8), self._sentinel)
-        for cell, lines in board.windows(k).items():
+        windows = board.windows(k)
+        onwards = (line[k - 1 :] for lines in windows.values() for line in lines)
+        self.winning_lines = np.array([line for line in onwards if OFF_BOARD not in line])
+        for cell, lines in windows.items():
             around = np.delete(np.array(lines), k - 1, 1)
             self._around[:, cell, : 2 * k - 2] = np.where(around == OFF_BOARD, self._sentinel, around)
         self._k = k
@@ -148,7 +151,7 @@ class DropK:
     def _lines(self, state: Drop, landing: Array) -> Array:
         """Bool [batch, n]: would a disc of the mover in the cell ``landing`` [batch, n] complete a line?"""
         own = self._neighbours(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
-        found: Array = np.logical_or.reduce(self._completes[_packed(own)])
+        found: Array = np.logical_or.reduce(self._completes.take(_packed(own)))
         return found
 
     def _neighbours(self, state: Drop, landing: Array) -> Array:

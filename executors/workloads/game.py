@@ -18,7 +18,8 @@ class State:
 
     def take(self, index: Array) -> Self:
         """Copy the positions that ``index`` names: int64 positions, or a bool mask of the batch."""
-        return type(self)(*(getattr(self, name)[index] for name in self.__dataclass_fields__))
+        rows = np.flatnonzero(index) if index.dtype == np.bool_ else index
+        return type(self)(*(getattr(self, name).take(rows, 0) for name in self.__dataclass_fields__))
 
     def put(self, index: Array, other: Self) -> None:
         """Overwrite the positions at ``index`` (int64, no duplicates) by those of ``other``, in place."""
@@ -87,6 +88,11 @@ class Game(Protocol[S]):
     @property
     def symmetries(self) -> tuple[Symmetry, ...]:
         """The symmetries besides the identity."""
+        ...
+
+    @property
+    def winning_lines(self) -> Array:
+        """Int64 [lines, cells of a line]: where a seat can win, as places in the flattened observation."""
         ...
 
     def start(self, count: int) -> S:

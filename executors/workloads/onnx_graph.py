@@ -44,6 +44,17 @@ class Graph:
         self._nodes.append(_message(*names, (2, name), (4, operator), *given))
         return name
 
+    def shaped(self, value: str, *shape: int) -> str:
+        """Return the name of a value with these first axes, and one more for the rest."""
+        return self.add("Reshape", value, np.array([*shape, -1]))
+
+    def split(self, value: str, count: int) -> list[str]:
+        """Return the names of ``count`` equal parts of a value, along its first axis."""
+        names = [f"node{len(self._nodes)}.{n}" for n in range(count)]
+        results = [(2, name) for name in names]
+        self._nodes.append(_message((1, value), *results, (4, "Split"), (5, _attribute("num_outputs", count))))
+        return names
+
     def encode(self, inputs: dict[str, str], outputs: Sequence[str]) -> bytes:
         """Return the bytes of a model; ``inputs`` maps names to types of numbers."""
         graph = _message(

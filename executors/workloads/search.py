@@ -59,6 +59,8 @@ class Evaluator(Generic[S]):
         self._filled = np.zeros(self.PLACES, np.bool_)
         self._logits = np.zeros((self.PLACES, game.actions), np.float32)
         self._scores = np.zeros((self.PLACES, game.players), np.float32)
+        # By mover: after how many turns each seat moves.
+        self._turns = (np.arange(game.players) - np.arange(game.players)[:, None]) % game.players
 
     def __call__(self, state: S) -> Evaluation:
         game = self.game
@@ -67,34 +69,32 @@ class Evaluator(Generic[S]):
         scores = game.scores(state)
         if self.foresight:
             wins = game.winning(state)
-            won = np.logical_or.reduce(wins, 1)
+            won = np.logical_or.reduce(np.asfortranarray(wins), 1)
             possible = np.where(won[:, None], wins, possible)
             scores[won] = game.mover(state)[won, None] == np.arange(game.players)
             certain = certain | won
         logits = np.zeros(possible.shape, np.float32)
         asked = np.flatnonzero(~certain)
         if len(asked):
-            open_ones = state.take(asked)
-            logits[asked], relative = self._ask(open_ones)
-            seats = (np.arange(game.players) - game.mover(open_ones)[:, None]) % game.players
-            scores[asked] = np.take_along_axis(relative, seats, 1)
-        logits[~possible] = IMPOSSIBLE
-        return Evaluation(logits, scores)
+            logits[asked], scores[asked] = self._ask(state, asked)
+        return Evaluation(np.where(possible, logits, IMPOSSIBLE), scores)
 
-    def _ask(self, state: S) -> tuple[Array, Array]:
-        """The network's answers, remembered or new."""
-        identity = self.game.identity(state)
+    def _ask(self, state: S, asked: Array) -> tuple[Array, Array]:
+        """The network's logits and scores by seat for some of the positions, remembered or new."""
+        identity = self.game.identity(state)[asked]
         place = (identity & np.uint64(self.PLACES - 1)).astype(np.int64)
-        logits, scores = self._logits[place], self._scores[place]
+        logits, scores = self._logits.take(place, 0), self._scores.take(place, 0)
         missing = np.flatnonzero((self._identities[place] != identity) | ~self._filled[place])
         if len(missing):
             _, first, back = np.unique(identity[missing], return_index=True, return_inverse=True)
             new = missing[first]
-            found = self.network(self.game.observe(state.take(new)))
-            logits[missing], scores[missing] = found[0][back], found[1][back]
+            unknown = state.take(asked[new])
+            found, relative = self.network(self.game.observe(unknown))
+            by_seat = relative[np.arange(len(new))[:, None], self._turns.take(self.game.mover(unknown), 0)]
+            logits[missing], scores[missing] = found.take(back, 0), by_seat.take(back, 0)
             where = place[new]
             self._identities[where], self._filled[where] = identity[new], True
-            self._logits[where], self._scores[where] = found
+            self._logits[where], self._scores[where] = found, by_seat
         return logits, scores
 
 
@@ -154,10 +154,11 @@ class GumbelSearch(Generic[S]):
         schedule = self._schedules[legal.sum(1).clip(max=self._most)]
         preference = np.where(legal, noise.astype(np.float32) + logits, IMPOSSIBLE)
         for simulation in range(self.simulations):
-            eligible = legal & (tree.visits[:, 0] == schedule[:, simulation, None])
-            worth = preference + self._sigma(tree.visits[:, 0], tree.completed(0))
+            _, visits, completed = tree.searched(tree.origin)
+            eligible = legal & (visits == schedule[:, simulation, None])
+            worth = preference + self._sigma(visits, completed)
             tree.simulate(simulation, np.where(eligible, worth, 2 * IMPOSSIBLE).argmax(1))
-        visits, completed = tree.visits[:, 0], tree.completed(0)
+        _, visits, completed = tree.searched(tree.origin)
         sigma = self._sigma(visits, completed)
         most_visited = legal & (visits == visits.max(1, keepdims=True))
         action = np.where(most_visited, preference + sigma, 2 * IMPOSSIBLE).argmax(1)
@@ -197,9 +198,14 @@ class _Tree(Generic[S]):
         self.chosen = np.zeros(batch * nodes, np.int64)
         self._add(self.origin, found, root)
 
-    def completed(self, node: int) -> Array:
-        """Scores [batch, actions] of one node's mover, unvisited actions filled with the mixed value."""
-        return _completed(self.logits[:, node], self.own[:, node], self.visits[:, node], self.totals[:, node])
+    def searched(self, nodes: Array) -> tuple[Array, Array, Array]:
+        """Logits, visits and the mover's scores [nodes, actions], unvisited actions filled with the mixed value."""
+        # In the order of Fortran numpy sums over few actions for all nodes at once, several times as fast.
+        logits, visits, totals = (
+            np.asfortranarray(field.reshape(-1, self.game.actions).take(nodes, 0))
+            for field in (self.logits, self.visits, self.totals)
+        )
+        return logits, visits, _completed(logits, self.own.take(nodes), visits, totals)
 
     def simulate(self, simulation: int, action: Array) -> None:
         """Walk from the root through ``action`` to a new or finished node and carry its scores back."""
@@ -255,10 +261,7 @@ class _Tree(Generic[S]):
 
     def _choose(self, nodes: Array) -> None:
         """Pick the next action below these nodes: the one furthest behind the improved policy."""
-        actions = self.game.actions
-        logits = self.logits.reshape(-1, actions)[nodes]
-        visits = self.visits.reshape(-1, actions)[nodes]
-        completed = _completed(logits, self.own.reshape(-1)[nodes], visits, self.totals.reshape(-1, actions)[nodes])
+        logits, visits, completed = self.searched(nodes)
         improved = softmax(logits + self.search._sigma(visits, completed))
         behind = improved - visits / (1 + visits.sum(1, keepdims=True))
         self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, behind).argmax(1)

@@ -1,9 +1,10 @@
 """Searched positions of Connect Four for each CPU second: ours beside mctx on pgx, with nets of one size.
 
-pip install '.[mctx]'; python -m tests.bench.mctx [--simulations 16] [--games 192]
+pip install '.[mctx]'; python -m tests.bench.mctx [--simulations 16] [--games 192] [--rounds 9]
 
 mctx and pgx run on JAX, which compiles the whole search. Both use one thread, play from untrained nets, and start a new
-game where one ends. Ours remembers the net's answers; theirs asks again.
+game where one ends. Ours remembers the net's answers; theirs asks again. They take turns, since the speed of a shared
+machine changes from second to second.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from __future__ import annotations
 import argparse
 import os
 import time
+from collections.abc import Iterator
 from itertools import islice
+from statistics import median
 
 SEED = 1
 PLIES = 20
@@ -49,7 +52,7 @@ def ours(simulations: int, games_at_once: int) -> float:
     return PLIES * games_at_once / (time.process_time() - began)
 
 
-def theirs(simulations: int, games_at_once: int) -> float:
+def theirs(simulations: int, games_at_once: int) -> Iterator[float]:
     os.environ["XLA_FLAGS"] = "--xla_cpu_multi_thread_eigen=false intra_op_parallelism_threads=1"
     import jax
     import jax.numpy as jnp
@@ -113,23 +116,30 @@ def theirs(simulations: int, games_at_once: int) -> float:
         )
         return begin_again(state, found.action, jax.random.split(reset, games_at_once))
 
-    state = jax.vmap(env.init)(jax.random.split(next(keys), games_at_once))
-    state = jax.block_until_ready(ply(state, next(keys)))  # compiles
-    began = time.process_time()
-    for key in jax.random.split(next(keys), PLIES):
-        state = ply(state, key)
-    jax.block_until_ready(state)
-    return PLIES * games_at_once / (time.process_time() - began)
+    first = jax.vmap(env.init)(jax.random.split(next(keys), games_at_once))
+    jax.block_until_ready(ply(first, next(keys)))  # compiles
+    plies = jax.random.split(next(keys), PLIES)
+    while True:
+        state, began = first, time.process_time()
+        for key in plies:
+            state = ply(state, key)
+        jax.block_until_ready(state)
+        yield PLIES * games_at_once / (time.process_time() - began)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--simulations", type=int, default=16)
     parser.add_argument("--games", type=int, default=192, help="at once")
+    parser.add_argument("--rounds", type=int, default=9)
     chosen = parser.parse_args()
-    print(f"{'searched positions for each CPU second':<40}")
-    for name, measure in (("ringrift-cluster (ONNX)", ours), ("mctx on pgx (JAX)", theirs)):
-        print(f"{name:<28} {measure(chosen.simulations, chosen.games):>8.0f}", flush=True)
+    print(f"searched positions for each CPU second\n{'ours':>8} {'mctx':>8} {'ratio':>6}")
+    ratios = []
+    for other in islice(theirs(chosen.simulations, chosen.games), chosen.rounds):
+        own = ours(chosen.simulations, chosen.games)
+        ratios.append(own / other)
+        print(f"{own:>8.0f} {other:>8.0f} {ratios[-1]:>6.1f}", flush=True)
+    print(f"{'median':<17} {median(ratios):>6.1f}")
 
 
 if __name__ == "__main__":
