@@ -11,8 +11,9 @@ import onnxruntime
 
 from executors.workloads.boards import OFF_BOARD
 from executors.workloads.game import AnyGame, Array
-from executors.workloads.modelfile import DISCS, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, STEM, NetSpec
-from executors.workloads.onnx_graph import Graph
+from executors.workloads.lines import Lines, stem_shape
+from executors.workloads.modelfile import DISCS, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
+from executors.workloads.onnx_graph import FLOAT32, Graph
 
 CELLS_AT_A_TIME = 1 << 13  # bounds the memory of a large batch
 DENSE = 100  # cells of a board that its first convolution sees as a whole
@@ -77,8 +78,10 @@ def _shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
     }
     if spec.rows:
         found["rows"] = (game.players, channels, game.height, 1)
+    for n in range(spec.blocks if spec.lines else 0):
+        found |= {f"blocks.{n}.overview.{part}.weight": (channels, channels) for part in ("column", "board")}
     inner = [f"blocks.{n}.{place}" for n in range(spec.blocks) for place in ("first", "second")]
-    for name, inputs, size in (("stem", game.codes, STEM), *((name, channels, 3) for name in inner)):
+    for name, inputs, size in (("stem", *stem_shape(game, spec)), *((name, channels, 3) for name in inner)):
         found[f"{name}.convolution.weight"] = (channels, inputs, size, size)
         found |= {f"{name}.norm.{part}": (channels,) for part in ("weight", "bias", "running_mean", "running_var")}
     return found
@@ -91,9 +94,7 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     """
     graph = Graph()
     rows, columns = (_Tiles.over(size, spec.channels) for size in (game.height, game.width))
-
-    def shaped(value: str, *shape: int) -> str:
-        return graph.add("Reshape", value, np.array([*shape, -1]))
+    shaped = graph.shaped
 
     def folded(name: str) -> tuple[Array, Array]:
         norm = f"{name}.norm"
@@ -101,7 +102,7 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
         kernel = weights[f"{name}.convolution.weight"] * scale[:, None, None, None]
         return kernel, (weights[f"{norm}.bias"] - weights[f"{norm}.running_mean"] * scale)[:, None, None]
 
-    def convolution(features: str, name: str) -> str:
+    def convolution(features: str, name: str, *, overview: str = "") -> str:
         kernel, bias = folded(name)
         inner = np.einsum("pi,qj,ocij->pqoc", rows.kernel, columns.kernel, kernel)[None, :, None]
         found = graph.add("MatMul", rows.into, shaped(features, game.height))
@@ -110,44 +111,81 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
         found = graph.add("MatMul", inner.astype(np.float32), found)
         found = graph.add("MatMul", columns.back, shaped(found, len(rows.into), len(columns.into)))
         found = graph.add("MatMul", rows.back, shaped(found, len(rows.into)))
-        return graph.add("Add", shaped(found, game.height, game.width, spec.channels), bias[:, 0])
+        found = shaped(found, game.height, game.width, spec.channels)
+        return graph.add("Add", found, with_means(features, overview, bias[:, 0]) if overview else bias[:, 0])
 
-    kernel, bias = folded("stem")
-    seats = bias + (weights["rows"] if spec.rows else np.zeros((game.players, 1, game.height, 1), np.float32))
-    near, weight = _stem(game, kernel, seats)
-    if game.height * game.width > DENSE:
-        features = graph.add("MatMul", weight, graph.add("Gather", "inputs", near))
-    else:
-        # One product with a matrix that is mostly full takes less time than the copies.
-        dense = np.zeros((*weight.shape[:2], near.max() + 1), np.float32)
-        for cell, places in enumerate(near):
-            dense[cell][:, places] = weight[cell]
-        features = graph.add("MatMul", dense.reshape(-1, dense.shape[2]), "inputs")
-    features = shaped(features, game.height, game.width, spec.channels)
-    features = graph.add("Relu", features)
-    for n in range(spec.blocks):
-        inner = graph.add("Relu", convolution(features, f"blocks.{n}.first"))
-        features = graph.add("Relu", graph.add("Add", convolution(inner, f"blocks.{n}.second"), features))
+    def with_means(features: str, name: str, bias: Array) -> str:
+        def mean(value: str, count: int) -> str:
+            return graph.add("MatMul", np.full((1, count), 1 / count, np.float32), shaped(value, count))
+
+        means = shaped(mean(features, game.height), game.width, spec.channels)
+        board = linear(shaped(mean(means, game.width), spec.channels), weights[f"{name}.board.weight"], bias[:, 0])
+        return graph.add("Add", graph.add("MatMul", weights[f"{name}.column.weight"], means), board)
 
     def linear(features: str, weight: Array, bias: Array) -> str:
         return graph.add("Add", graph.add("MatMul", weight, features), bias[:, None])
 
-    def pooled(maps: str, axes: list[int]) -> str:
-        parts = [graph.add(kind, maps, np.array(axes), keepdims=0) for kind in ("ReduceSum", "ReduceMax")]
-        return graph.add("Concat", *parts, axis=-2)
+    kernel, bias = folded("stem")
+    seats = bias + (weights["rows"] if spec.rows else np.zeros((game.players, 1, game.height, 1), np.float32))
+    features = graph.add("Relu", shaped(_first(graph, game, kernel, seats), game.height, game.width, spec.channels))
+    for n in range(spec.blocks):
+        inner = convolution(features, f"blocks.{n}.first", overview=f"blocks.{n}.overview" if spec.lines else "")
+        inner = convolution(graph.add("Relu", inner), f"blocks.{n}.second")
+        features = graph.add("Relu", graph.add("Add", inner, features))
 
-    def head(name: str, axes: list[int]) -> str:
+    def head(name: str, pooled: tuple[int, ...], *shape: int) -> str:
         weight, bias = weights[f"{name}_maps.weight"][:, :, 0, 0], weights[f"{name}_maps.bias"]
-        return pooled(graph.add("Relu", linear(features, weight, bias)), axes)
+        sums = most = graph.add("Relu", linear(features, weight, bias))
+        for count in pooled:
+            # Both take a fraction of the time of ONNX Runtime's own reductions.
+            sums = graph.add("MatMul", np.ones((1, count), np.float32), shaped(sums, count))
+            most = graph.add("Max", *graph.split(shaped(most, count), count))
+        return graph.add("Concat", shaped(sums, *shape), shaped(most, *shape), axis=-2)
 
-    logits = linear(head("policy", [0]), weights["policy.weight"][:, :, 0], weights["policy.bias"])
+    maps = head("policy", (game.height,), game.width, POLICY_MAPS)
+    logits = linear(maps, weights["policy.weight"][:, :, 0], weights["policy.bias"])
     graph.add("Transpose", graph.add("Squeeze", logits, np.array([1])), perm=[1, 0], result="logits")
     weight = weights["score_hidden.weight"].copy()
     weight[:, :SCORE_MAPS] /= game.height * game.width
-    hidden = graph.add("Relu", linear(head("score", [0, 1]), weight, weights["score_hidden.bias"]))
+    maps = head("score", (game.height, game.width), SCORE_MAPS)
+    hidden = graph.add("Relu", linear(maps, weight, weights["score_hidden.bias"]))
     scores = linear(hidden, weights["score.weight"], weights["score.bias"])
     graph.add("Softmax", graph.add("Transpose", scores, perm=[1, 0]), result="scores")
     return graph.encode({"inputs": "float32"}, ["logits", "scores"])
+
+
+def _first(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str:
+    """What the first convolution makes of the inputs: [cells, channels, batch], or flatter."""
+    near, weight = _stem(game, kernel[:, : game.codes], seats)
+    if kernel.shape[1] > game.codes:
+        lines, own = Lines.of(game), graph.add("Gather", "inputs", near)
+        more = np.tile(kernel[:, game.codes :, 0, 0] * lines.weights, (len(near), 1, 1))
+        both = graph.add("Concat", own, _line_planes(graph, game, lines, own), axis=1)
+        return graph.add("MatMul", np.concatenate([weight, more], 2), both)
+    if game.height * game.width > DENSE:
+        return graph.add("MatMul", weight, graph.add("Gather", "inputs", near))
+    # One product with a matrix that is mostly full takes less time than the copies.
+    dense = np.zeros((*weight.shape[:2], near.max() + 1), np.float32)
+    for cell, places in enumerate(near):
+        dense[cell][:, places] = weight[cell]
+    return graph.add("MatMul", dense.reshape(-1, dense.shape[2]), "inputs")
+
+
+def _line_planes(graph: Graph, game: AnyGame, lines: Lines, own: str) -> str:
+    """The lines through free cells [cells, seats * kinds, batch], not weighted.
+
+    ``own`` are the inputs of each cell: its codes but for the empty one, and whose turn it is.
+    """
+
+    def summed(worth: Array) -> str:
+        return graph.add("MatMul", np.pad(worth[:, 1:], ((0, 0), (0, game.players))), own)
+
+    count, cells = lines.cells.shape
+    sums = graph.add("MatMul", lines.cells, graph.shaped(summed(lines.worth), cells))
+    kinds = graph.add("Equal", graph.shaped(sums, count, game.players, 1), lines.sums[:, None])
+    through = graph.add("MatMul", lines.cells.T, graph.shaped(graph.add("Cast", kinds, to=FLOAT32), count))
+    free = graph.add("Sub", np.ones(1, np.float32), summed((np.arange(game.codes) >= DISCS)[None].astype(np.float32)))
+    return graph.add("Mul", graph.shaped(through, cells, len(lines.weights)), free)
 
 
 def _inside(game: AnyGame) -> Array:
@@ -161,11 +199,11 @@ def _stem(game: AnyGame, kernel: Array, seats: Array) -> tuple[Array, Array]:
     ``seats`` [players, channels, height, 1] is added by whose turn it is. The inputs are those of `Compiled`: no plane
     says which cells are empty, so what an empty cell weighs is part of the sum for each seat.
     """
-    inside = _inside(game)
+    inside, size = _inside(game), kernel.shape[-1]
     board = np.full((game.height, game.width), len(inside))
     board.flat[inside] = np.arange(len(inside))
-    board = np.pad(board, STEM // 2, constant_values=len(inside))
-    near = np.lib.stride_tricks.sliding_window_view(board, (STEM, STEM)).reshape(-1, STEM * STEM)
+    board = np.pad(board, size // 2, constant_values=len(inside))
+    near = np.lib.stride_tricks.sliding_window_view(board, (size, size)).reshape(-1, size * size)
     kernel = kernel.reshape(*kernel.shape[:2], -1)
     planes = near[:, None] + np.arange(game.codes - 1)[:, None] * (len(inside) + 1)
     whose = np.arange(game.players) + (game.codes - 1) * (len(inside) + 1)

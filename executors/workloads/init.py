@@ -15,6 +15,7 @@ def parser() -> Arguments:
     found.add_argument("--config", required=True, help="such as connect4_2p")
     found.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32)
     found.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1)
+    found.add_argument("--lines", choices=("on", "off"), default="off", help="tell the net the lines through each cell")
     return found
 
 
@@ -23,7 +24,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     chosen = parser().parse_args(arguments)
     game = games.load(chosen.config)
     job = Job.open(chosen.job_dir)
-    spec = NetSpec(game.key, chosen.channels, chosen.blocks)
+    spec = NetSpec(game.key, chosen.channels, chosen.blocks, lines=chosen.lines == "on")
     net.save(job.out / "model.pt", net.untrained(game, spec, chosen.seed), 0)
     counts = {"steps": 0, "samples": 0}
     job.progress(counts, force=True)

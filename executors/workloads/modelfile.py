@@ -23,6 +23,7 @@ FORMAT = 1
 MAX_CHANNELS, MAX_BLOCKS = 512, 64
 STEM = 7  # cells on a side of the first convolution: a line of four through a cell lies within three cells of it
 POLICY_MAPS, SCORE_MAPS, SCORE_HIDDEN = 16, 16, 32
+LANDING = 1  # the code of a cell where the next disc of its column lands
 DISCS = 2  # codes of an observation from this one on are discs; their number says whose turn it is
 MAX_MODEL_BYTES = 1 << 30
 _NUMBERS = {"FloatStorage": np.float32, "LongStorage": np.int64}
@@ -33,15 +34,18 @@ class NetSpec:
     """Everything that fixes the shape of a network; stored with its weights.
 
     ``rows``: whether it knows the rows of the board and whose turn it is. Models of release 0.1 do not.
+    ``lines``: whether it is told the lines through each cell, and its blocks see whole columns and the whole board.
+    Releases before feature level 3 do not read such models.
     """
 
     config: str
     channels: int
     blocks: int
     rows: bool = True
+    lines: bool = False
 
     def description(self) -> dict[str, object]:
-        """What a model file says; without ``rows`` it is one that release 0.1 reads."""
+        """What a model file says; what the net lacks is left out, so that earlier releases read it."""
         return {name: value for name, value in asdict(self).items() if value is not False}
 
 

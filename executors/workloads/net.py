@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import io
+from dataclasses import asdict
 from pathlib import Path
 
 import torch
@@ -15,7 +16,8 @@ from executors.storage.durable_files import write_atomically
 from executors.workloads import modelfile
 from executors.workloads.contract import WorkloadError
 from executors.workloads.game import AnyGame, Array
-from executors.workloads.modelfile import DISCS, FORMAT, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, STEM, NetSpec
+from executors.workloads.lines import Lines, stem_shape
+from executors.workloads.modelfile import DISCS, FORMAT, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
 from executors.workloads.search import Network
 
 ALIVE = 0.01  # the least share of positions that excites a living unit
@@ -34,16 +36,55 @@ class Convolution(nn.Module):
         return normalised
 
 
-class Block(nn.Module):
-    """Two 3x3 convolutions beside an identity."""
+class LinePlanes(nn.Module):
+    """Adds the planes of `Lines` to those of the codes. It learns nothing."""
+
+    cells: Tensor
+    worth: Tensor
+    sums: Tensor
+    weights: Tensor
+
+    def __init__(self, lines: Lines) -> None:
+        super().__init__()
+        for name, value in asdict(lines).items():
+            self.register_buffer(name, torch.from_numpy(value), persistent=False)
+
+    def forward(self, planes: Tensor) -> Tensor:
+        codes = planes.flatten(2)
+        kinds = (self.worth @ codes @ self.cells.T)[:, :, None] == self.sums[:, None]
+        through = kinds.flatten(1, 2).float() @ self.cells
+        found = torch.cat([codes, through * self.weights[:, None] * codes[:, :DISCS].sum(1, keepdim=True)], 1)
+        return found.view(*found.shape[:2], *planes.shape[2:]).contiguous(memory_format=torch.channels_last)
+
+
+class Overview(nn.Module):
+    """What each cell learns from the means of its column and of the board, which convolutions reach only in steps."""
 
     def __init__(self, channels: int) -> None:
         super().__init__()
-        self.first = Convolution(channels, channels, 3)
-        self.second = Convolution(channels, channels, 3)
+        self.column = nn.Linear(channels, channels, bias=False)
+        self.board = nn.Linear(channels, channels, bias=False)
 
     def forward(self, features: Tensor) -> Tensor:
-        inner: Tensor = self.second(functional.relu(self.first(features), inplace=True))
+        columns = features.permute(0, 2, 3, 1).mean(1, keepdim=True)
+        found: Tensor = self.column(columns) + self.board(columns.mean(2, keepdim=True))
+        return found.permute(0, 3, 1, 2)
+
+
+class Block(nn.Module):
+    """Two 3x3 convolutions beside an identity."""
+
+    def __init__(self, channels: int, *, overview: bool) -> None:
+        super().__init__()
+        self.first = Convolution(channels, channels, 3)
+        self.second = Convolution(channels, channels, 3)
+        self.overview = Overview(channels) if overview else None
+
+    def forward(self, features: Tensor) -> Tensor:
+        inner: Tensor = self.first(features)
+        if self.overview:
+            inner = inner + self.overview(features)
+        inner = self.second(functional.relu(inner, inplace=True))
         return functional.relu(inner + features, inplace=True)
 
 
@@ -62,10 +103,12 @@ class Net(nn.Module):
         super().__init__()
         self.spec = spec
         self.codes = game.codes
-        self.stem = Convolution(game.codes, spec.channels, STEM)
+        self.lines = LinePlanes(Lines.of(game)) if spec.lines else nn.Identity()
+        planes, size = stem_shape(game, spec)
+        self.stem = Convolution(planes, spec.channels, size)
         if spec.rows:
             self.rows = nn.Parameter(torch.zeros(game.players, spec.channels, game.height, 1))
-        self.blocks = nn.Sequential(*(Block(spec.channels) for _ in range(spec.blocks)))
+        self.blocks = nn.Sequential(*(Block(spec.channels, overview=spec.lines) for _ in range(spec.blocks)))
         self.policy_maps = nn.Conv2d(spec.channels, POLICY_MAPS, 1)
         self.policy = nn.Conv1d(2 * POLICY_MAPS, 1, 1)
         self.score_maps = nn.Conv2d(spec.channels, SCORE_MAPS, 1)
@@ -84,7 +127,7 @@ class Net(nn.Module):
         """
         codes = torch.arange(self.codes, dtype=torch.int8, device=observation.device)
         planes = (observation[..., None] == codes).to(torch.float32).permute(0, 3, 1, 2)
-        features = self.stem(planes)
+        features = self.stem(self.lines(planes))
         if self.spec.rows:
             features = features + self.rows[(observation >= DISCS).sum((1, 2)) % len(self.rows)]
         features = self.blocks(functional.relu(features, inplace=True))

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 import torch
 
-from executors.workloads import games, net
-from executors.workloads.contract import WorkloadError
+from executors.workloads import games, init, net
+from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.dropk import DropK
 from executors.workloads.modelfile import NetSpec
 from tests.executors.workloads.test_search import after, compiled
@@ -42,6 +42,17 @@ def test_a_model_of_release_0_1_stays_one_that_it_reads(tmp_path: Path) -> None:
     again, _ = net.load(path, game)
     assert again.spec == NetSpec(**described, rows=False)
     assert "rows" not in again.state_dict()
+
+
+@pytest.mark.parametrize(("words", "more"), [([], {}), (["--lines", "on"], {"lines": True})])
+def test_only_a_first_model_with_lines_says_what_earlier_releases_do_not_know(
+    tmp_path: Path, words: list[str], more: dict[str, bool]
+) -> None:
+    assert init.main(["--config", "hex8_3p", "--job-dir", str(tmp_path), *words], StopSignal()) == 0
+    path = tmp_path / "out" / "model.pt"
+    described = {"config": "hex8_3p", "channels": 32, "blocks": 1, "rows": True, **more}
+    assert torch.load(path, weights_only=True)["spec"] == described
+    assert net.load(path, games.load("hex8_3p"))[0].spec == NetSpec(**described)
 
 
 def test_a_seed_fixes_the_bytes_of_the_untrained_model() -> None:
@@ -106,13 +117,15 @@ def test_a_model_with_a_weight_that_is_no_number_is_refused(tmp_path: Path) -> N
         net.load(tmp_path / "model.pt", game)
 
 
-@pytest.mark.parametrize("rows", [True, False])
+@pytest.mark.parametrize(("rows", "lines"), [(True, True), (True, False), (False, False)])
 @pytest.mark.parametrize(
     ("key", "channels"), [("hex8_3p", 8), ("connect4_2p", 8), ("connect4_2p", 130), ("hexagonal_4p", 8)]
 )
-def test_the_copies_for_playing_agree_with_the_network_they_were_made_from(key: str, channels: int, rows: bool) -> None:
+def test_the_copies_for_playing_agree_with_the_network_they_were_made_from(
+    key: str, channels: int, rows: bool, lines: bool
+) -> None:
     game = games.load(key)
-    network = net.untrained(game, NetSpec(game.key, channels, 1, rows), 1).train()
+    network = net.untrained(game, NetSpec(game.key, channels, 1, rows, lines), 1).train()
     state = after(game, *[[n % game.actions, n // 3 % game.actions] for n in range(50)])
     observation = torch.from_numpy(game.observe(state))
     with torch.no_grad():
