@@ -172,6 +172,7 @@ def parser() -> Arguments:
     # A game says one thing about all its positions: with less decay or more weight the scores are learnt by heart.
     found.add_argument("--weight-decay", type=real(0, 1), default=0.2)
     found.add_argument("--value-weight", type=real(0, 100), default=0.5)
+    found.add_argument("--policy-temperature", type=real(1, 100), default=1.0, help="above 1: learn softer policies")
     found.add_argument("--validation-share", type=real(0, 0.9), default=0.05)
     found.add_argument("--checkpoint-steps", type=whole(1), default=500)
     return found
@@ -191,7 +192,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     else:
         spec = NetSpec(game.key, chosen.channels, chosen.blocks)
         network, before = net.untrained(game, spec, chosen.seed), 0
-    window = Window.load(game, paths, chosen.validation_share, device)
+    window = Window.load(game, paths, chosen.validation_share, device, chosen.policy_temperature)
     steps = chosen.steps or (chosen.epochs or 2) * window.steps_per_epoch(chosen.batch_size)
     trainer = Trainer(network.to(device).train(), window, chosen, steps)
     job = Job.open(chosen.job_dir)

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from pathlib import Path
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
+from torch.nn import functional
 
 from executors.workloads import shards
 from executors.workloads.contract import WorkloadError
 from executors.workloads.game import AnyGame, Array
 from executors.workloads.shards import Positions
+
+#: positions on which a net is judged at most, from all games held back: more would take longer than a short training
+JUDGED = 4096
 
 
 def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
@@ -38,26 +43,34 @@ class Window:
     """Training and validation positions as tensors on one device.
 
     Scores are learnt from the targets of the search and judged by the outcomes of games.
+
+    A search puts nearly all weight on one action. At a ``temperature`` above 1 its policy also tells how good the
+    others are, and a net learns more from each position.
     """
 
-    def __init__(self, game: AnyGame, positions: Positions, share: float, device: torch.device) -> None:
+    def __init__(
+        self, game: AnyGame, positions: Positions, share: float, device: torch.device, temperature: float = 1
+    ) -> None:
         self.device = device
         self.symmetries = [
             (torch.from_numpy(symmetry.cells).to(device), torch.from_numpy(symmetry.actions).to(device))
             for symmetry in game.symmetries
         ]
         held_back = validates(positions, share)
-        learnt, judged = positions.take(~held_back), positions.take(held_back)
-        self.training = _tensors(learnt, learnt.target, device)
-        self.validation = _tensors(judged, judged.score, device)
+        rows = np.flatnonzero(held_back)
+        learnt, judged = positions.take(~held_back), positions.take(rows[:: max(1, -(-len(rows) // JUDGED))])
+        self.training = _tensors(learnt, learnt.target, device, temperature)
+        self.validation = _tensors(judged, judged.score, device, temperature)
         if len(self) == 0:
             raise WorkloadError("The data hold no position to train on; give shards with more games.")
 
     @classmethod
-    def load(cls, game: AnyGame, paths: Sequence[Path], share: float, device: torch.device) -> Window:
+    def load(
+        cls, game: AnyGame, paths: Sequence[Path], share: float, device: torch.device, temperature: float = 1
+    ) -> Window:
         """Read all shards; raises WorkloadError for a missing or foreign one, or when there is no position."""
         parts = [shards.read(path, game.key, game.height, game.width, game.players) for path in paths]
-        return cls(game, Positions.join(parts), share, device)
+        return cls(game, Positions.join(parts), share, device, temperature)
 
     def __len__(self) -> int:
         return len(self.training[0])
@@ -71,8 +84,7 @@ class Window:
         size = min(size, rows)
         batches = rows // size
         epoch, place = divmod(step, batches)
-        order = torch.randperm(rows, generator=_generator(seed, 2 * epoch))
-        index = order[place * size : (place + 1) * size].to(self.device)
+        index = _order(rows, seed, epoch)[place * size : (place + 1) * size].to(self.device)
         observation, policy, score = (tensor[index] for tensor in self.training)
         views = len(self.symmetries) + 1
         view = torch.randint(views, (size,), generator=_generator(seed, 2 * step + 1)).to(self.device)
@@ -91,14 +103,23 @@ class Window:
         return len(self) // min(size, len(self))
 
 
+@lru_cache(maxsize=1)
+def _order(rows: int, seed: int, epoch: int) -> Tensor:
+    """The rows in the order of one epoch. It is kept: to shuffle a large window takes longer than a step."""
+    return torch.randperm(rows, generator=_generator(seed, 2 * epoch))
+
+
 def _generator(seed: int, stream: int) -> torch.Generator:
     name = mix(mix(np.array([seed], np.uint64)) + np.array([stream], np.uint64))
     return torch.Generator().manual_seed(int(name[0] >> np.uint64(1)))
 
 
-def _tensors(positions: Positions, score: Array, device: torch.device) -> tuple[Tensor, Tensor, Tensor]:
+def _tensors(
+    positions: Positions, score: Array, device: torch.device, temperature: float
+) -> tuple[Tensor, Tensor, Tensor]:
+    policy = torch.from_numpy(positions.policy).to(device, torch.float32) ** (1 / temperature)
     return (
         torch.from_numpy(positions.observation).to(device),
-        torch.from_numpy(positions.policy).to(device, torch.float32),
+        functional.normalize(policy, p=1),
         torch.from_numpy(score).to(device, torch.float32),
     )

@@ -12,7 +12,7 @@ from executors.workloads import games, net, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
 from executors.workloads.modelfile import NetSpec
 from executors.workloads.optimizer import Optimizer, levelled
-from executors.workloads.window import Window, validates
+from executors.workloads.window import JUDGED, Window, validates
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 
@@ -41,8 +41,13 @@ def shard(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "out" / "games-00000.npz"
 
 
-def test_the_losses_fall_on_heuristic_games(tmp_path: Path, shard: Path) -> None:
+@pytest.mark.parametrize("lines", [False, True])
+def test_the_losses_fall_on_heuristic_games(tmp_path: Path, shard: Path, lines: bool) -> None:
     words = [*SMALL, "--data", str(shard), "--steps", "120", "--learning-rate", "0.004"]
+    if lines:
+        game = games.load("connect4_2p")
+        net.save(tmp_path / "first.pt", net.untrained(game, NetSpec(game.key, 8, 1, lines=True), 1), 0)
+        words += ["--init", str(tmp_path / "first.pt")]
     assert training.main([*words, "--job-dir", str(tmp_path)], StopSignal()) == EXIT_OK
     found = programs.result(tmp_path)
     last = found["metrics"]
@@ -156,6 +161,24 @@ def test_a_game_is_on_one_side_of_the_split_in_every_window() -> None:
     assert 0.07 < held_back.mean() < 0.13
     half = np.arange(4000) % 4 < 2
     assert np.array_equal(validates(rows.take(half), 0.1), held_back[half])
+
+
+def test_a_temperature_softens_the_policies_that_are_learnt_and_judged() -> None:
+    rows = positions(200)
+    rows.policy[:] = np.array([81, 16, 1, 0, 0, 0, 0]) / 98
+    window = Window(games.load("connect4_2p"), rows, 0.5, torch.device("cpu"), temperature=4)
+    for _, policy, _ in (window.training, window.validation):
+        assert torch.allclose(policy, torch.tensor([3, 2, 1, 0, 0, 0, 0]) / 6, atol=1e-3)
+
+
+def test_of_a_large_window_few_positions_are_judged_from_its_first_games_to_its_last() -> None:
+    rows = positions(10 * JUDGED)
+    rows.score[:, 0] = np.linspace(0, 1, len(rows))
+    window = Window(games.load("connect4_2p"), rows, 0.5, torch.device("cpu"))
+    place = window.validation[2][:, 0]
+    assert JUDGED // 2 < len(place) <= JUDGED
+    assert float(place.min()) < 0.01 < 0.99 < float(place.max())
+    assert len(window) == np.count_nonzero(~validates(rows, 0.5))
 
 
 def test_an_epoch_deals_every_position_once_and_mirrors_about_half() -> None:
