@@ -17,7 +17,7 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine import setting_levels, setting_texts
+from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE
 from statemachine.program_templates import Template
 from statemachine.replica import Consistency
@@ -131,8 +131,8 @@ def seed(
     made: list[str] = []
     kept: list[str] = []
     level = call.client.status().feature_level  # also at a node of an earlier release
-    for name, value in settings_profiles.PROFILES[profile]().items():
-        encoded = msgspec.Raw(setting_texts.encode(setting_levels.as_known_at(value, level)).encode())
+    for name, value in settings_profiles.settings(profile, level).items():
+        encoded = msgspec.Raw(setting_texts.encode(value).encode())
         try:
             call.client.change_setting(name, encoded, expected_version=0, by="bootstrap")
         except Conflict:

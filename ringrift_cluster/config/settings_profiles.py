@@ -9,10 +9,11 @@ second bootstrap.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from enum import StrEnum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from statemachine import setting_levels, setting_texts
 from statemachine import settings as st
@@ -26,15 +27,17 @@ from statemachine.types import Needs
 WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
+#: the feature level from which the programs of all nodes know nets with lines, and soft policies
+LINES_LEVEL = 3
 
 
 def _program(module: str, *arguments: str) -> tuple[str, ...]:
     return ("{python}", "-m", f"{WORKLOADS}.{module}", "--config", "{config}", "--seed", "{seed}", *arguments)
 
 
-def templates(nice: int) -> dict[str, Template]:
-    """The built-in workloads as any foreign program would be described."""
-    return {
+def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
+    """The built-in workloads as any foreign program would be described, for nodes of that feature level."""
+    found = {
         "initial": Template(
             argv=_program("init", "--channels", "{channels}", "--blocks", "{blocks}"),
             defaults={"channels": "32", "blocks": "1"},
@@ -87,6 +90,16 @@ def templates(nice: int) -> dict[str, Template]:
             nice=nice,
         ),
     }
+    if level >= LINES_LEVEL:
+        found["initial"] = _taking(found["initial"], lines="off")
+        found["training"] = _taking(found["training"], policy_temperature="1", value_weight="0.5")
+    return found
+
+
+def _taking(template: Template, **defaults: str) -> Template:
+    """A template with more parameters, each an option of its program."""
+    options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
+    return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})
 
 
 class Sizes(Struct, frozen=True):
@@ -120,12 +133,15 @@ class Sizes(Struct, frozen=True):
     temperature: str = "0.2"
     #: whether the search tries every leaf for a win at once
     foresight: str = "on"
-    #: how far the search of selfplay trusts its scores, by games played; from the first on the template's
-    score_scales: Mapping[int, str] = {}
     #: how long a selfplay job plays on any machine; 0: it plays `games_per_job` games
     job_ms: int = 0
     stock: int = 2
     elo1: int = 70
+    #: whether the net is told the lines through each cell
+    lines: str = "on"
+    #: of the training: how much softer than the search's the learnt policy is, and how much the scores count beside it
+    policy_temperature: str = "1"
+    value_weight: str = "0.5"
 
 
 def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig:
@@ -133,7 +149,7 @@ def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig
     return GameConfig(
         initial=Stage(
             template="initial",
-            params={"channels": str(sizes.channels), "blocks": str(sizes.blocks)},
+            params={"channels": str(sizes.channels), "blocks": str(sizes.blocks), "lines": sizes.lines},
             needs=needs,
             priority=100,
         ),
@@ -154,12 +170,15 @@ def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig
             job_ms=sizes.job_ms,
             stock=sizes.stock,
             ahead_games=3 * sizes.games_between,
-            params_by_games={games: {"score_scale": scale} for games, scale in sizes.score_scales.items()},
         ),
         training=Training(
             stage=Stage(
                 template="training",
-                params={"batch_size": str(sizes.batch_size)},
+                params={
+                    "batch_size": str(sizes.batch_size),
+                    "policy_temperature": sizes.policy_temperature,
+                    "value_weight": sizes.value_weight,
+                },
                 needs=training_needs,
                 priority=100,
             ),
@@ -210,9 +229,9 @@ def _demo_sizes(
     plays the bare policy: it measures what was learnt and not what the search adds, an untrained net is exactly as
     strong as random play, and 200 games cost less than starting the process.
 
-    Selfplay begins with up to 12 random plies, so that nets know positions that good players avoid. Scores count little
-    in the first searches: young nets know them roughly. A training sees each new position about three times; small
-    batches learn more from as many positions.
+    Selfplay begins with up to 20 random plies, so that nets know positions that good players avoid. A training sees
+    each new position about three times; small batches learn more from as many positions. The learning rate falls as
+    the window grows, so that a net keeps what older games have taught it.
     """
     group = 2 if players == 2 else 2 * players
     return Sizes(
@@ -225,18 +244,19 @@ def _demo_sizes(
         games_between=2 * games_per_job,
         window_games=8 * games_per_job,
         window_growth=100,
-        steps=480,
+        steps=400,
         batch_size=128,
-        learning_rates={0: "0.004", 30_000: "0.002"},
+        learning_rates={0: "0.004", 6_000: "0.002", 18_000: "0.001", 45_000: "0.0005"},
         groups_per_job=groups_per_job,
         floor_games=100,
         cap_games=4 * groups_per_job * group,
         baseline_games=groups_per_job * group,
         opening_plies=4,
-        selfplay_plies=12,
+        selfplay_plies=20,
         temperature=temperature,
         foresight=foresight,
-        score_scales={0: "0.2", 5_000: "1.0"},
+        policy_temperature="4",
+        value_weight="1",
     )
 
 
@@ -245,7 +265,7 @@ DEMO_SIZES: Mapping[str, Sizes] = {
         players=2,
         weight=10,
         games_per_job=384,
-        blocks=3,
+        blocks=5,
         groups_per_job=100,
         temperature="0.1",
     ),
@@ -304,7 +324,7 @@ def fleet_sizes(board: str, players: int) -> Sizes:
     )
 
 
-def demo() -> dict[str, Struct]:
+def demo(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Settings of the demo: short times, so that a kill is seen and healed while one watches."""
     slot = Needs(cpu_slots=1)
     return {
@@ -319,12 +339,12 @@ def demo() -> dict[str, Struct]:
             backoff_jitter_percent=20,
             grace_ms=5_000,
         ),
-        **{f"template/{name}": template for name, template in templates(nice=10).items()},
+        **{f"template/{name}": template for name, template in templates(10, level).items()},
         **{f"config/{key}": game_config(sizes, slot, slot) for key, sizes in DEMO_SIZES.items()},
     }
 
 
-def fleet() -> dict[str, Struct]:
+def fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Settings for GPU machines: selfplay shares a GPU by its reserved memory, training takes one whole."""
     gib = 1 << 30
     selfplay = Needs(gpus=1, vram_bytes=4 * gib, ram_bytes=4 * gib)
@@ -332,7 +352,7 @@ def fleet() -> dict[str, Struct]:
     configs = {f"{board}_{n}p": fleet_sizes(board, n) for board in BOARDS for n in PLAYERS}
     return {
         "timing": st.Timing(backoff_jitter_percent=20),
-        **{f"template/{name}": template for name, template in templates(nice=5).items()},
+        **{f"template/{name}": template for name, template in templates(5, level).items()},
         **{f"config/{key}": game_config(sizes, selfplay, training) for key, sizes in configs.items()},
     }
 
@@ -342,16 +362,15 @@ class Profile(StrEnum):
     FLEET = "fleet"
 
 
-PROFILES: Mapping[Profile, Callable[[], dict[str, Struct]]] = {Profile.DEMO: demo, Profile.FLEET: fleet}
+def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
+    """The settings of a profile by their names, as a cluster of that feature level takes them."""
+    found = demo(level) if profile is Profile.DEMO else fleet(level)
+    return {name: setting_levels.as_known_at(value, level) for name, value in found.items()}
 
 
 def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
-    """Encoded commands that set what is not set yet, as a cluster of that feature level takes them."""
+    """Encoded commands that set what is not set yet."""
     return [
-        encode_command(
-            ChangeSetting(
-                name, setting_texts.encode(setting_levels.as_known_at(value, level)), expected_version=0, by="bootstrap"
-            )
-        )
-        for name, value in PROFILES[profile]().items()
+        encode_command(ChangeSetting(name, setting_texts.encode(value), expected_version=0, by="bootstrap"))
+        for name, value in settings(profile, level).items()
     ]

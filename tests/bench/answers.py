@@ -27,7 +27,9 @@ def main() -> None:
     for config in sys.argv[1:] or CONFIGS:
         game = games.load(config)
         sizes = fleet_sizes(config.rpartition("_")[0], game.players)
-        network = players.network(NetSpec(config, sizes.channels, sizes.blocks), game, chosen)
+        network = players.network(
+            NetSpec(config, sizes.channels, sizes.blocks, lines=sizes.lines == "on"), game, chosen
+        )
         opponent, moves, seconds = Opponent(game, network, time.process_time), list[str](), list[float]()
         for _ in range(ROUNDS):
             began = time.process_time()

@@ -73,7 +73,8 @@ def read(folder: Path) -> None:
         assert number is not None
         found.setdefault(run.name.partition("-")[0], []).append(number)
     for name, numbers in found.items():
-        print(f"{name:<12} {fmean(numbers):>6.0f} Elo, spread {stdev(numbers):>4.0f}:", *map(round, numbers))
+        spread = f", spread {stdev(numbers):>4.0f}" if len(numbers) > 1 else ""
+        print(f"{name:<12} {fmean(numbers):>6.0f} Elo{spread}:", *map(round, numbers))
 
     usual = found["usual"]
     high = [
@@ -94,7 +95,7 @@ def read(folder: Path) -> None:
 
 def _share(verdicts: Sequence[str], *wanted: str) -> str:
     count = sum(verdict in wanted for verdict in verdicts)
-    return f"{count} of {len(verdicts)} choices ({count / len(verdicts):.0%})"
+    return f"{count} of {len(verdicts)} choices ({count / len(verdicts):.0%})" if verdicts else "too few runs"
 
 
 def _ratings(models: Iterable[Path]) -> dict[Path, float]:

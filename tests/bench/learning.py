@@ -26,7 +26,6 @@ from executors.workloads.shards import Positions
 from executors.workloads.window import Window
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES, Sizes, game_config
 from ringrift_cluster.controllers.training import schedule, window_games
-from ringrift_cluster.controllers.work_items import params_at
 from statemachine.schema.figures import Totals
 from statemachine.types import Needs
 from tests.bench import strength
@@ -46,13 +45,13 @@ class Learner:
         self.params = {name: value for name, value in changes.items() if name not in fields}
         self.config = game_config(self.sizes, Needs(), Needs())
         self.game = games.load(key)
-        self.spec = NetSpec(key, self.sizes.channels, self.sizes.blocks)
+        self.spec = NetSpec(key, self.sizes.channels, self.sizes.blocks, lines=self.sizes.lines == "on")
         self.network = net.untrained(self.game, self.spec, seed)
         self.seed = seed * GENERATIONS
         self.steps = 0
 
-    def play(self, seen: int) -> Positions:
-        """The games between two trainings, after ``seen`` games."""
+    def play(self) -> Positions:
+        """The games between two trainings."""
         self.seed += 1
         engine = GumbelMcts(
             self.game,
@@ -60,7 +59,7 @@ class Learner:
             players.generator(self.seed, selfplay.PLAY),
             simulations=self.sizes.simulations,
             considered=16,
-            score_scale=self.score_scale(seen),
+            score_scale=1.0,
             foresight=self.sizes.foresight == "on",
         )
         count = self.sizes.games_between
@@ -82,9 +81,10 @@ class Learner:
             **self.params,
         }
         used = -(-window_games(rules, total) // count)
-        window = Window(self.game, Positions.join(played[-used:]), VALIDATION_SHARE, net.prepare(1, "cpu"))
         words = [f"--{name.replace('_', '-')}={value}" for name, value in params.items()]
         arguments = training.parser().parse_args(["--config", self.game.key, "--seed", str(self.seed), *words])
+        positions, device = Positions.join(played[-used:]), net.prepare(1, "cpu")
+        window = Window(self.game, positions, VALIDATION_SHARE, device, arguments.policy_temperature)
         trainer = training.Trainer(self.network.train(), window, arguments, arguments.steps)
         while trainer.step < trainer.steps:
             trainer.advance()
@@ -95,9 +95,6 @@ class Learner:
         """The net as it is now."""
         weights = {name: value.numpy() for name, value in self.network.state_dict().items()}
         return Compiled(self.game, weights, self.spec, 1)
-
-    def score_scale(self, seen: int) -> float:
-        return float(params_at(self.config.selfplay.params_by_games, seen).get("score_scale", "1"))
 
     def save(self, path: Path) -> None:
         net.save(path, self.network.eval(), self.steps)
@@ -126,7 +123,7 @@ def main() -> None:
     print(f"{'games':>7} {'selfplay':>9} {'training':>9}   value             policy")
     while (used := sum(spent.values())) < 60 * chosen.minutes:
         began = time.process_time()
-        played.append(learner.play(len(played) * count))
+        played.append(learner.play())
         middle = time.process_time()
         found = learner.learn(played, (len(played) - 1) * count)
         spent["selfplay"] += middle - began
@@ -141,7 +138,7 @@ def main() -> None:
             learner.save(chosen.out / f"{used:06.0f}.pt")
     if learner.game.key == strength.CONFIG:
         last = max(chosen.out.glob("*.pt"))
-        sys.argv = ["strength", str(last), "--score-scale", str(learner.score_scale(len(played) * count))]
+        sys.argv = ["strength", str(last)]
         strength.main()
 
 

@@ -52,7 +52,7 @@ def main() -> None:
     count = members[strongest].sizes.games_between
     while (used := time.process_time()) < end:
         turn = members[str(len(played) % SIZE)]
-        played.append(turn.play(len(played) * count))
+        played.append(turn.play())
         turn.learn(played, (len(played) - 1) * count)
         if (due := int(ROUNDS * time.process_time() / end)) > rounds:
             rounds = due

@@ -41,7 +41,7 @@ def main() -> None:
             program(
                 Path(made),
                 *("init", "--config", config, "--seed", "1"),
-                *("--channels", str(sizes.channels), "--blocks", str(sizes.blocks)),
+                *("--channels", str(sizes.channels), "--blocks", str(sizes.blocks), "--lines", sizes.lines),
             )
             model = next(Path(made).glob("out/*.pt"))
             began = time.perf_counter()
@@ -50,7 +50,7 @@ def main() -> None:
                 *("selfplay", "--config", config, "--seed", "1", "--games", str(games), "--model", str(model)),
                 *("--simulations", str(sizes.simulations), "--batch", str(games)),
                 *("--engine", "gumbel-mcts", "--opening-plies", str(sizes.selfplay_plies)),
-                *("--foresight", sizes.foresight, "--score-scale", sizes.score_scales[0]),
+                *("--foresight", sizes.foresight),
             )
             took = time.perf_counter() - began
             counts = json.loads((Path(played) / "result.json").read_text())["counts"]

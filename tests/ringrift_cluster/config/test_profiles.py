@@ -31,9 +31,9 @@ PROGRAMS = {
 PROFILES = list(settings_profiles.Profile)
 
 
-def stages(profile: settings_profiles.Profile) -> list[tuple[str, AddWork, Template]]:
+def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str, AddWork, Template]]:
     """One item of every stage of every config, as the policies would make it, and its template."""
-    made = settings_profiles.PROFILES[profile]()
+    made = settings_profiles.settings(profile, level)
     found = []
     for name, config in made.items():
         if not isinstance(config, GameConfig):
@@ -103,11 +103,21 @@ def test_every_program_understands_the_arguments_of_its_stage(
         assert str(read["seed"]) == work.params["seed"]
 
 
+@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize("level", [1, 2, 3])
+def test_programs_get_no_option_that_nodes_of_the_cluster_may_not_know(
+    profile: settings_profiles.Profile, level: int, tmp_path: Path
+) -> None:
+    words = {word for _, work, template in stages(profile, level) for word in argv(work, template, tmp_path)}
+    new = {"--lines", "--policy-temperature"}
+    assert words & new == (new if level == 3 else set())
+
+
 def test_the_demo_learns_three_games_and_judges_by_at_least_a_hundred() -> None:
-    demo = settings_profiles.PROFILES[settings_profiles.Profile.DEMO]()
+    demo = settings_profiles.settings(settings_profiles.Profile.DEMO)
     configs = {name.removeprefix("config/"): c for name, c in demo.items() if isinstance(c, GameConfig)}
     assert set(configs) == {"connect4_2p", "square8_2p", "hex8_3p"}
     assert all(c.gate.floor_games >= 100 for c in configs.values())
-    assert set(settings_profiles.PROFILES[settings_profiles.Profile.FLEET]()) >= {
+    assert set(settings_profiles.settings(settings_profiles.Profile.FLEET)) >= {
         f"config/{b}_{n}p" for b in settings_profiles.BOARDS for n in (2, 3, 4)
     }

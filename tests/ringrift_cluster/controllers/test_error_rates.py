@@ -29,7 +29,7 @@ ADVANTAGE = 0.25
 
 
 def config_of(profile: str, key: str) -> GameConfig:
-    config = settings_profiles.PROFILES[settings_profiles.Profile(profile)]()[f"config/{key}"]
+    config = settings_profiles.settings(settings_profiles.Profile(profile))[f"config/{key}"]
     assert isinstance(config, GameConfig)
     return config
 
