@@ -201,6 +201,7 @@ def options_of(command: Any) -> set[str]:
 FOREIGN_OPTIONS = {
     "--db={each:games}",
     "--opening-plies",
+    "--lines",
     "--cacert",
     "--use-gpu-tree",
     "--no-gpu-tree",
