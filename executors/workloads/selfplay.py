@@ -148,8 +148,8 @@ def play(
 ) -> Iterator[int]:
     """Play games 0 .. count - 1, ``batch`` at a time, and yield the number finished after each ply.
 
-    Each game begins with 0 to ``opening_plies`` random plies, drawn evenly and not recorded. A finished game
-    makes room for the next in the queue. Ends early when ``stop`` is requested.
+    Each game begins with 0 to ``opening_plies`` random plies, drawn evenly and not recorded; one that they end
+    begins again. A finished game makes room for the next in the queue. Ends early when ``stop`` is requested.
     """
     size = min(batch, count)
     state = game.start(size)
@@ -167,6 +167,11 @@ def play(
             recorder.add(asked, decision, number[opened])
         state = game.step(state, action)
         plies[number] += 1
+        again = np.flatnonzero(game.done(state) & (plies[number] <= opening[number]))
+        if len(again):
+            state.put(again, game.start(len(again)))
+            plies[number[again]] = 0
+            opening[number[again]] = generator.integers(opening_plies + 1, size=len(again))
         over = game.done(state)
         if over.any():
             places = np.flatnonzero(over)

@@ -244,7 +244,7 @@ def _demo_sizes(
         games_between=2 * games_per_job,
         window_games=8 * games_per_job,
         window_growth=100,
-        steps=400,
+        steps=450,
         batch_size=128,
         learning_rates={0: "0.004", 6_000: "0.002", 18_000: "0.001", 45_000: "0.0005"},
         groups_per_job=groups_per_job,

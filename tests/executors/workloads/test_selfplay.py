@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from executors.jobs import heuristic_weights
+from executors.jobs import game_files, heuristic_weights
 from executors.workloads import games, players, selfplay, shards
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.dropk import DropK
@@ -166,3 +166,15 @@ def test_the_heuristic_plays_with_the_weights_it_is_given(tmp_path: Path) -> Non
     assert made[0] == made[1] != made[2]
     with pytest.raises(WorkloadError, match="no weights"):
         selfplay.main([*words, str(tmp_path / "own"), "--weights", str(tmp_path / "nothing")], StopSignal())
+
+
+@pytest.mark.parametrize(("key", "plies"), [("connect4_2p", 20), ("connect4_2p", 64), ("hex8_3p", 64)])
+def test_a_file_has_every_game_that_is_counted_however_long_the_openings_are(
+    tmp_path: Path, key: str, plies: int
+) -> None:
+    words = ["--config", key, "--games", "200", "--shard-games", "50", "--opening-plies", str(plies)]
+    assert selfplay.main([*words, "--job-dir", str(tmp_path)], StopSignal()) == 0
+    outputs = programs.result(tmp_path)["outputs"]
+    assert sum(one["counts"]["games"] for one in outputs) == 200
+    for one in outputs:
+        assert game_files.shard(tmp_path / "out" / one["path"]) == (key, one["counts"]["games"])
