@@ -171,6 +171,16 @@ def test_a_temperature_softens_the_policies_that_are_learnt_and_judged() -> None
         assert torch.allclose(policy, torch.tensor([3, 2, 1, 0, 0, 0, 0]) / 6, atol=1e-3)
 
 
+def test_a_training_with_a_temperature_ends_with_a_less_decided_policy(tmp_path: Path, shard: Path) -> None:
+    entropy = {}
+    for temperature in ("1", "8"):
+        words = [*SMALL, "--data", str(shard), "--steps", "60", "--learning-rate", "0.01"]
+        words += ["--policy-temperature", temperature, "--job-dir", str(tmp_path / temperature)]
+        assert training.main(words, StopSignal()) == EXIT_OK
+        entropy[temperature] = float(programs.result(tmp_path / temperature)["metrics"]["policy_entropy"])
+    assert entropy["8"] > entropy["1"] + 0.03
+
+
 def test_of_a_large_window_few_positions_are_judged_from_its_first_games_to_its_last() -> None:
     rows = positions(10 * JUDGED)
     rows.score[:, 0] = np.linspace(0, 1, len(rows))
