@@ -1,7 +1,8 @@
-"""The places that docs/internals/architecture.md names exist."""
+"""The places that docs/internals/architecture.md names exist, and a name in the source means one thing."""
 
 import ast
 import re
+from collections import defaultdict
 from importlib import import_module
 from pathlib import Path
 
@@ -52,3 +53,23 @@ def test_a_package_lists_only_modules_that_it_has(file):
     text = ast.get_docstring(ast.parse(file.read_text(encoding="utf-8"))) or ""
     listed = re.findall(r"(?:^|  )([a-z_]+)  +(?=\S)", text, re.MULTILINE)
     assert [name for name in listed if not [*file.parent.glob(f"{name}*")]] == []
+
+
+#: both classes of each were released under this name, or mean the same on the two sides of a connection
+SHARED_NAMES = {
+    *("Job", "Made", "Model", "Outcome", "Schedule", "State", "Window"),
+    *("OutcomeUnknown", "Refused", "WrongDigest"),
+}
+
+
+def test_a_class_name_has_one_meaning():
+    files = [
+        file for package in ("statemachine", "executors", "ringrift_cluster") for file in (ROOT / package).rglob("*.py")
+    ]
+    places = defaultdict(list)
+    for file in files:
+        for name in re.findall(r"^class ([A-Z]\w*)", file.read_text(encoding="utf-8"), re.MULTILINE):
+            places[name].append(str(file.relative_to(ROOT)))
+    shared = {name: found for name, found in places.items() if len(found) > 1}
+    assert {name: found for name, found in shared.items() if name not in SHARED_NAMES or len(found) > 2} == {}
+    assert shared.keys() == SHARED_NAMES

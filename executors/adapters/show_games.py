@@ -47,7 +47,7 @@ def chosen_game(path: Path, board: str, players: int, number: int) -> tuple[str,
     sys.exit(f"the file has {count} games of {board} with {players} players, so there is no game {number}")
 
 
-class Board:
+class CellLayout:
     """Where the cells of a board stand. The columns of hexagons are those of their first axis."""
 
     def __init__(self, kind: str, size: int) -> None:
@@ -81,7 +81,7 @@ class Board:
 
 def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -> Iterator[dict[str, Any]]:
     """The positions of a game. `replay` plays a move in a state and returns the next one."""
-    state, board = initial, Board(initial.board_type.value, initial.board.size)
+    state, board = initial, CellLayout(initial.board_type.value, initial.board.size)
 
     def shown() -> dict[str, Any]:
         heights = [[*board.cell(*board.place(key)), str(s.stack_height)] for key, s in state.board.stacks.items()]

@@ -43,7 +43,7 @@ class Unknown(NoGames):
 
 
 @dataclass(frozen=True)
-class Games:
+class GameFile:
     """What a file has; `path` is the file to take, a copy where something was left out or not yet written back."""
 
     path: Path
@@ -51,7 +51,7 @@ class Games:
     left_out: Mapping[str, int]
 
 
-def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes], folder: Path) -> Games:
+def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes], folder: Path) -> GameFile:
     """Count the games of a config in a file, without a change to it. Raises NoGames.
 
     `rules` are those of the template, `seen` the games that were found before, and copies are written to `folder`.
@@ -68,10 +68,10 @@ def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes],
         if kind == "lines" and (rule is None or rule.count == "lines"):
             return _lines(path, config, rule, seen, folder / path.name, textfiles.encoding_of(head))
         if rule is not None:
-            return Games(path, file_counts.count(path, rule.count), {})
+            return GameFile(path, file_counts.count(path, rule.count), {})
         if kind == "npz" and (found := shard(path)):
             played, games = found
-            return Games(path, games if played == config else 0, {} if played == config else {OTHER: games})
+            return GameFile(path, games if played == config else 0, {} if played == config else {OTHER: games})
     except (OSError, UnicodeError) as error:
         raise NoGames(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.Uncountable, sqlite3.Error) as error:
@@ -104,7 +104,7 @@ def _wanted(config: str) -> dict[str, str]:
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
 
 
-def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str) -> Games:
+def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str) -> GameFile:
     """Write the lines that count to `copy`. Without a rule for the moves a line may be of any format."""
     wanted = _wanted(config)
     strict = rule is None or bool(rule.distinct)
@@ -118,7 +118,7 @@ def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], c
             else:
                 games += 1
                 kept.write(line.rstrip("\n") + "\n")
-    return Games(copy, games, left)
+    return GameFile(copy, games, left)
 
 
 def _object(line: str) -> dict[str, Any] | None:
@@ -154,7 +154,7 @@ def _why_left_out(
 
 def _database(
     path: Path, config: str, rule: OutputRule | None, seen: set[bytes], folder: Path, *, logged: bool
-) -> Games:
+) -> GameFile:
     """Count in a database. One with a write-ahead log is copied, since its newest games may be in the log."""
     with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)) as found:
         if logged:
@@ -183,7 +183,7 @@ def _database(
             left |= {COPIES: len(moves) - len(new), EMPTY: max(games - len(moves), 0)}
             games = len(new)
             seen |= new
-    return Games(path, games, {reason: count for reason, count in left.items() if count})
+    return GameFile(path, games, {reason: count for reason, count in left.items() if count})
 
 
 def _is(column: str, value: str) -> str:

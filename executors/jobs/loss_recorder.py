@@ -28,7 +28,7 @@ from msgspec import Struct
 from executors.jobs import event_files, losses, output_patterns, shim, terminal_text
 from executors.jobs.event_files import Point
 from executors.jobs.job_dir import JobDir, file_name
-from executors.jobs.losses import Report, Steps
+from executors.jobs.losses import LossReport, Steps
 from executors.storage.file_copies import remove_tree
 from statemachine.errors import UNDECODABLE
 from statemachine.program_templates import Template
@@ -153,18 +153,18 @@ class LossRecorder:
                 points.append(point)
         return points
 
-    def _own(self, source: str, report: Report) -> Report | None:
+    def _own(self, source: str, report: LossReport) -> LossReport | None:
         """A report without the losses that another source tells."""
         sources = self._state.sources
         for name in report.losses:
             if name not in sources or (sources[name] in PRINTED and source not in PRINTED):
                 sources[name] = source
         own = {name: value for name, value in report.losses.items() if sources[name] == source}
-        return Report(own, report.counters) if own else None
+        return LossReport(own, report.counters) if own else None
 
     # --- reading ---------------------------------------------------------------------------------
 
-    def _reports(self, source: str, ended: bool) -> Iterator[Report]:
+    def _reports(self, source: str, ended: bool) -> Iterator[LossReport]:
         data = self._added(source, ended)
         if not data:
             return
@@ -180,7 +180,7 @@ class LossRecorder:
     def _is_candidate(self, line: str) -> bool:
         return bool(self._patterns or losses.speaks_of_losses(line)) and not line.startswith(output_patterns.COMPLAINT)
 
-    def _printed(self, line: str) -> Report | None:
+    def _printed(self, line: str) -> LossReport | None:
         """A template's own pattern knows best what a line says."""
         for pattern in self._patterns:
             if (match := output_patterns.search(pattern, line)) and (report := losses.in_groups(match.groupdict())):
@@ -236,7 +236,7 @@ class LossRecorder:
                 raise
 
 
-def _object(line: bytes) -> Report | None:
+def _object(line: bytes) -> LossReport | None:
     try:
         row = json.loads(line)
     except (ValueError, RecursionError):

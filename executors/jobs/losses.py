@@ -43,7 +43,7 @@ _NO_LOSS = re.compile(
 )
 
 
-class Report(NamedTuple):
+class LossReport(NamedTuple):
     """What one line says: losses, and how far the program is, by counter."""
 
     losses: dict[str, float]
@@ -54,7 +54,7 @@ def speaks_of_losses(line: str) -> bool:
     return _ANY.search(line) is not None
 
 
-def in_line(line: str) -> Report | None:
+def in_line(line: str) -> LossReport | None:
     """The losses in a printed line; None when it has none."""
     line = line[:MAX_LINE_CHARS]
     if not speaks_of_losses(line):
@@ -63,7 +63,7 @@ def in_line(line: str) -> Report | None:
     # A whole number after `value` or `total` is a count.
     parts = {f"{name}_loss": value for name, value in _found(_PART, line) if not value.is_integer()}
     losses = {name: value for name, value in (parts | losses).items() if _is_loss(name)}
-    return Report(losses, _counters(_COUNTER.findall(line))) if losses else None
+    return LossReport(losses, _counters(_COUNTER.findall(line))) if losses else None
 
 
 def _found(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
@@ -72,7 +72,7 @@ def _found(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
             yield name_of(match["name"]), value
 
 
-def in_row(row: Mapping[str, Any]) -> Report | None:
+def in_row(row: Mapping[str, Any]) -> LossReport | None:
     """The losses in an object of JSON lines, or in a row of a table; None when it has none.
 
     `{"tag": "loss/policy", "value": 0.3}` is understood as well, and `{"losses": {"policy": 0.3}}`.
@@ -86,10 +86,10 @@ def in_row(row: Mapping[str, Any]) -> Report | None:
         for name, found in leaves.items()
         if _ANY.search(name) and _is_loss(name) and (value := number(found)) is not None
     }
-    return Report(losses, _counters(leaves.items())) if losses else None
+    return LossReport(losses, _counters(leaves.items())) if losses else None
 
 
-def in_groups(groups: Mapping[str, str | None]) -> Report | None:
+def in_groups(groups: Mapping[str, str | None]) -> LossReport | None:
     """The losses in the named groups of a template's pattern; None when it has none."""
     return in_row({name: text for name, text in groups.items() if text})
 

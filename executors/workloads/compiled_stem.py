@@ -6,7 +6,7 @@ import numpy as np
 
 from executors.workloads.boards import OFF_BOARD
 from executors.workloads.game import AnyGame, Array
-from executors.workloads.lines import Lines
+from executors.workloads.lines import LineTables
 from executors.workloads.modelfile import DISCS
 from executors.workloads.onnx_graph import FLOAT32, Graph
 
@@ -17,7 +17,7 @@ def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str
     """What the first convolution makes of the inputs: [cells, channels, batch], or flatter."""
     near, weight = _stem(game, kernel[:, : game.codes], seats)
     if kernel.shape[1] > game.codes:
-        lines, own = Lines.of(game), graph.add("Gather", "inputs", near)
+        lines, own = LineTables.of(game), graph.add("Gather", "inputs", near)
         more = np.tile(kernel[:, game.codes :, 0, 0] * lines.weights, (len(near), 1, 1))
         both = graph.add("Concat", own, _line_planes(graph, game, lines, own), axis=1)
         return graph.add("MatMul", np.concatenate([weight, more], 2), both)
@@ -30,7 +30,7 @@ def first_layer(graph: Graph, game: AnyGame, kernel: Array, seats: Array) -> str
     return graph.add("MatMul", dense.reshape(-1, dense.shape[2]), "inputs")
 
 
-def _line_planes(graph: Graph, game: AnyGame, lines: Lines, own: str) -> str:
+def _line_planes(graph: Graph, game: AnyGame, lines: LineTables, own: str) -> str:
     """The lines through free cells [cells, seats * kinds, batch], not weighted.
 
     ``own`` are the inputs of each cell: its codes but for the empty one, and whose turn it is.

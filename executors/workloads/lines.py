@@ -19,7 +19,7 @@ KINDS = tuple((lacking, playable) for lacking in range(1, LACKING + 1) for playa
 
 
 @dataclass(frozen=True, slots=True)
-class Lines:
+class LineTables:
     """The constants, all float32, that make a plane for each seat and kind of line out of the planes of the codes.
 
     ``cells`` [lines, cells] is 1 where a line passes. What the codes in a line are ``worth`` [seats, codes] adds up to
@@ -34,7 +34,7 @@ class Lines:
     weights: Array
 
     @classmethod
-    def of(cls, game: AnyGame) -> Lines:
+    def of(cls, game: AnyGame) -> LineTables:
         count, length = game.winning_lines.shape
         cells = np.zeros((count, game.height * game.width), np.float32)
         np.put_along_axis(cells, game.winning_lines, 1, 1)

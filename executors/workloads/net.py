@@ -16,7 +16,7 @@ from executors.storage.durable_files import write_atomically
 from executors.workloads import modelfile
 from executors.workloads.contract import WorkloadError
 from executors.workloads.game import AnyGame, Array
-from executors.workloads.lines import Lines, stem_shape
+from executors.workloads.lines import LineTables, stem_shape
 from executors.workloads.modelfile import DISCS, FORMAT, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
 from executors.workloads.search import Network
 
@@ -44,7 +44,7 @@ class LinePlanes(nn.Module):
     sums: Tensor
     weights: Tensor
 
-    def __init__(self, lines: Lines) -> None:
+    def __init__(self, lines: LineTables) -> None:
         super().__init__()
         for name, value in asdict(lines).items():
             self.register_buffer(name, torch.from_numpy(value), persistent=False)
@@ -57,7 +57,7 @@ class LinePlanes(nn.Module):
         return found.view(*found.shape[:2], *planes.shape[2:]).contiguous(memory_format=torch.channels_last)
 
 
-class Overview(nn.Module):
+class BoardMeans(nn.Module):
     """What each cell learns from the means of its column and of the board, which convolutions reach only in steps."""
 
     def __init__(self, channels: int) -> None:
@@ -78,7 +78,7 @@ class Block(nn.Module):
         super().__init__()
         self.first = Convolution(channels, channels, 3)
         self.second = Convolution(channels, channels, 3)
-        self.overview = Overview(channels) if overview else None
+        self.overview = BoardMeans(channels) if overview else None
 
     def forward(self, features: Tensor) -> Tensor:
         inner: Tensor = self.first(features)
@@ -103,7 +103,7 @@ class Net(nn.Module):
         super().__init__()
         self.spec = spec
         self.codes = game.codes
-        self.lines = LinePlanes(Lines.of(game)) if spec.lines else nn.Identity()
+        self.lines = LinePlanes(LineTables.of(game)) if spec.lines else nn.Identity()
         planes, size = stem_shape(game, spec)
         self.stem = Convolution(planes, spec.channels, size)
         if spec.rows:

@@ -31,7 +31,7 @@ TRIALS = 3
 ROUND_S = 0.8
 
 
-class Opponent:
+class ModelPlayer:
     """A model at the board. Moves are columns, counted from 1."""
 
     def __init__(self, game: DropK, network: Network, clock: Callable[[], float] = time.perf_counter) -> None:
@@ -117,7 +117,7 @@ def main(arguments: Sequence[str]) -> None:
         network = players.network(chosen.model, game, argparse.Namespace(device="cpu", threads=1))
     except WorkloadError as error:
         raise WorkloadError(f"{OTHERS}: {error}") from error
-    opponent = Opponent(game, network)
+    opponent = ModelPlayer(game, network)
     for line in sys.stdin:
         try:
             answer: object = opponent.turn(msgspec.json.decode(line)["moves"])

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from executors.agent.trial import Trial, TrialError
 from executors.types import Report
-from ringrift_cluster.adoption.loop_sizes import Speed, choose
+from ringrift_cluster.adoption.loop_sizes import ProgramSpeed, choose
 from ringrift_cluster.adoption.project import Project, ProjectStage
 from ringrift_cluster.adoption.stage_trials import StageResult, TrialObserver, file_of, inputs_of, params_of
 from statemachine.game_configs import GameConfig
@@ -37,7 +37,7 @@ class Abilities(Struct, frozen=True):
     #: stages that worked once, with which the loop could not go on
     failed: tuple[StageResult, ...] = ()
     #: by stage
-    speeds: dict[str, Speed] = {}
+    speeds: dict[str, ProgramSpeed] = {}
     baselines: tuple[str, ...] = ()
     #: whether the results fit the seats that the template names
     seats_fit: bool = True
@@ -127,13 +127,13 @@ class AbilityTrials:
         made = file_of(stage, report, out)
         return made.is_file() and filecmp.cmp(made, self._made["selfplay"], shallow=False)
 
-    def _training(self, made: dict[str, Path], few: int, games: int) -> Speed:
+    def _training(self, made: dict[str, Path], few: int, games: int) -> ProgramSpeed:
         """How fast the steps before a training and the training are together, from two sizes of it."""
         names = [stage.name for stage in self._project.stages]
         chain = self._project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
         before_s = sum(self._small[stage.name].seconds for stage in chain)
         if games == few or before_s > LONG_S:
-            return Speed(before_s, 0.0)
+            return ProgramSpeed(before_s, 0.0)
         seconds = 0.0
         try:
             for stage in chain:
@@ -141,7 +141,7 @@ class AbilityTrials:
                 made[stage.name] = file_of(stage, report, out)
                 seconds += report.seconds
         except _RunError:
-            return Speed(before_s, 0.0)  # the small one worked, and the loop says why a large one does not
+            return ProgramSpeed(before_s, 0.0)  # the small one worked, and the loop says why a large one does not
         return _speed((few, before_s), (games, seconds))
 
     def _matches(self, baselines: Sequence[str]) -> Abilities:
@@ -175,7 +175,7 @@ class AbilityTrials:
                 )
                 notes = (*notes, said)
             return Abilities(speeds={"evaluation": speed}, baselines=played, seats_fit=fits, notes=notes)
-        return Abilities(speeds={"evaluation": Speed(0.0, small.seconds / 2)}, baselines=played, notes=notes)
+        return Abilities(speeds={"evaluation": ProgramSpeed(0.0, small.seconds / 2)}, baselines=played, notes=notes)
 
     def _baselines(self, stage: ProjectStage, wanted: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
         """Those of the baselines that the evaluation plays, and a note about the others."""
@@ -233,7 +233,7 @@ def fitted(project: Project, found: Abilities, jobs: int, players: int, known: G
 
     What its file says goes first, then what a config has that was adopted before.
     """
-    speeds = found.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), Speed(0.0, 1.0))
+    speeds = found.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0))
     chosen: dict[str, dict[str, Any]] = {**choose(speeds, jobs, players)}
     chosen["gate"]["harness"] = "evaluation"
     if found.fixed_games:
@@ -253,7 +253,7 @@ def fitted(project: Project, found: Abilities, jobs: int, players: int, known: G
     return replace(project, loop=loop, stages=stages)
 
 
-def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float) -> tuple[Speed, int]:
+def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float) -> tuple[ProgramSpeed, int]:
     """The speed of a program whose smallest run took so long, and the games of its largest run.
 
     `run` plays about as many games as it is told and gives their number and the seconds. Where a start takes most of
@@ -268,12 +268,12 @@ def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float)
         before, last = last, run(min(last[0] * factor, MOST_GAMES) if seconds < LONG_S else games)
         spent += last[1]
         if last[0] <= before[0]:
-            return Speed(0.0, last[1] / max(last[0], 1)), last[0]
+            return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
     return _speed(small, last), last[0]
 
 
-def _speed(small: tuple[int, float], large: tuple[int, float]) -> Speed:
+def _speed(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:
     if large[0] <= small[0]:
-        return Speed(0.0, small[1] / max(small[0], 1))
+        return ProgramSpeed(0.0, small[1] / max(small[0], 1))
     game_s = max(large[1] - small[1], 0.0) / (large[0] - small[0])
-    return Speed(max(small[1] - small[0] * game_s, 0.0), game_s)
+    return ProgramSpeed(max(small[1] - small[0] * game_s, 0.0), game_s)

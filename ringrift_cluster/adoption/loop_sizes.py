@@ -26,7 +26,7 @@ LEAST_GAMES, MOST_GAMES_A_JOB = 20, 500
 LEAST_TEST, MOST_TEST = 20, 100
 
 
-class Speed(Struct, frozen=True):
+class ProgramSpeed(Struct, frozen=True):
     """How long a program takes to start, and for each game."""
 
     start_s: float
@@ -36,7 +36,7 @@ class Speed(Struct, frozen=True):
         return max(seconds - self.start_s, 0.0) / max(self.game_s, 1e-6)
 
 
-def choose(speeds: Mapping[str, Speed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
+def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
     """Fields of config/KEY, for the speeds of `selfplay`, `training` and `evaluation` and so many jobs at a time."""
     play, train, match = (speeds[name] for name in ("selfplay", "training", "evaluation"))
     job_s = min(max(JOB_S, START_PART * play.start_s, jobs / ENDS_PER_S), MOST_JOB_S)

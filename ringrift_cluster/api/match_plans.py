@@ -32,7 +32,7 @@ T = TypeVar("T", Gauntlet, Plan)
 MAX_PLAYERS = 256
 
 
-class Played(Struct, frozen=True):
+class PlanRows(Struct, frozen=True):
     """What a plan is read from."""
 
     plan: Plan
@@ -99,13 +99,13 @@ def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list
     return page_of_tests(state.plans, query, lambda row: is_test(row) is tests)
 
 
-async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) -> Played:
+async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) -> PlanRows:
     """A tournament or a test by its id, or the newest one."""
     (found,) = await read_state(call, lambda state: played(state, [find_plan(state, name, tests=tests)]), view)
     return found
 
 
-def played(state: State, rows: Iterable[Plan]) -> list[Played]:
+def played(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
     """Plans with copies of their results, to be read off the thread that applies entries."""
     rosters: dict[str, Roster] = {}
     found = []
@@ -114,7 +114,7 @@ def played(state: State, rows: Iterable[Plan]) -> list[Played]:
         if key not in rosters:
             rosters[key] = Roster(state, key)
         names = rosters[key].short_names(row.spec.players)
-        found.append(Played(row, dict(results_of(state, row.spec.plan)), names))
+        found.append(PlanRows(row, dict(results_of(state, row.spec.plan)), names))
     return found
 
 
@@ -123,7 +123,7 @@ async def record_games(
 ) -> Outcome:
     """Count games from outside for the match that two players have to play now. `words` is what the body calls both."""
 
-    def ask(state: State) -> tuple[Played, str, str, bool]:
+    def ask(state: State) -> tuple[PlanRows, str, str, bool]:
         (found,) = played(state, [find_plan(state, name, tests=tests)])
         names = dict(zip(found.plan.spec.players, words, strict=True)) if tests else found.names
         a, b = (_player(names, word) for word in words)

@@ -43,7 +43,7 @@ class AddedFile(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-class Added(msgspec.Struct, frozen=True):
+class AddedFiles(msgspec.Struct, frozen=True):
     files: list[AddedFile]
     config: str
     games: int
@@ -62,7 +62,7 @@ def add(
     rules, seen = _rules(call.client, config), set[bytes]()
     added = [_add(call.client, config, file.expanduser(), rules, seen, games) for file in files]
     total = sum(one.games for one in added)
-    call.emit(Added(added, config, total), _lines)
+    call.emit(AddedFiles(added, config, total), _lines)
     if not total:
         raise Exit(EXIT_REFUSED)
 
@@ -151,7 +151,7 @@ def _add(
         except game_files.Unknown as error:
             if not told:
                 return AddedFile(str(file), 0, reason=f"{error}; --games N says how many a file has")
-            found = game_files.Games(file, told, {})
+            found = game_files.GameFile(file, told, {})
         except game_files.NoGames as error:
             return AddedFile(str(file), 0, reason=str(error))
         if found.games and not client.add_games(found.path, config, found.games, name=file.name[-256:]).new:
@@ -159,7 +159,7 @@ def _add(
         return AddedFile(str(file), found.games, dict(found.left_out))
 
 
-def _lines(added: Added) -> Iterable[Printable]:
+def _lines(added: AddedFiles) -> Iterable[Printable]:
     def left_out(one: AddedFile) -> str:
         return one.reason or ", ".join(f"{reason}: {count}" for reason, count in one.left_out.items())
 

@@ -26,7 +26,7 @@ from statemachine.schema.jobs import LIVE_JOB, Job
 FEW, MANY = 2, 2000
 
 
-class Training(msgspec.Struct, frozen=True):
+class TrainingLosses(msgspec.Struct, frozen=True):
     """A training, and where each of its losses began and ended. `file` is what was written for TensorBoard."""
 
     run: str
@@ -63,15 +63,15 @@ def _newest(client: Client, config: str, last: int) -> list[Job]:
     return [job for job in rows if job.work in items and by_place[job.work, job.peer] is job]
 
 
-def _training(client: Client, job: Job, folder: Path | None) -> Training:
+def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     state = "runs" if job.actual in LIVE_JOB else str(job.actual)
     try:
         found = client.job_losses(job.job, most=MANY if folder else FEW)
     except ClientError as error:
-        return Training(job.work, job.peer, state, problem=str(error))
+        return TrainingLosses(job.work, job.peer, state, problem=str(error))
     curves = {name: curve for name, curve in found.losses.items() if curve.steps}
     if not curves:
-        return Training(found.run, job.peer, state, problem="it has reported no losses")
+        return TrainingLosses(found.run, job.peer, state, problem="it has reported no losses")
     file = ""
     if folder is not None:
         path = run_folder(folder.expanduser(), job.config, job.work)
@@ -85,7 +85,7 @@ def _training(client: Client, job: Job, folder: Path | None) -> Training:
         file = str(path)
     steps = max(curve.steps[-1] for curve in curves.values())
     ends = {name: (curve.values[0], curve.values[-1]) for name, curve in curves.items()}
-    return Training(found.run, job.peer, state, steps, ends, file)
+    return TrainingLosses(found.run, job.peer, state, steps, ends, file)
 
 
 def _points(found: JobLosses) -> list[Point]:
@@ -102,8 +102,8 @@ def _points(found: JobLosses) -> list[Point]:
     ]
 
 
-def _lines(found: list[Training], folder: Path | None) -> Iterable[Printable]:
-    def course(row: Training) -> str:
+def _lines(found: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
+    def course(row: TrainingLosses) -> str:
         return row.problem or ", ".join(f"{name} {_said(first, end)}" for name, (first, end) in row.losses.items())
 
     yield Table.of(found, "run node state steps losses", {"losses": course})

@@ -15,7 +15,7 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.rentals import Spent, awaited, spent, trials_left
+from ringrift_cluster.controllers.rentals import RentalCosts, awaited, spent, trials_left
 from statemachine import queries
 from statemachine.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
 from statemachine.renting import left_alone
@@ -69,7 +69,7 @@ class ScalingDecision(Struct, frozen=True):
     coming: int
     waiting: int
     because: str
-    spent: Spent = Spent(0, 0, 0)
+    spent: RentalCosts = RentalCosts(0, 0, 0)
     #: the same in one sentence, with what the provider said; `fleet.scaling` adds it
     does: str = ""
 

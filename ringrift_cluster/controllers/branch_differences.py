@@ -8,7 +8,7 @@ import msgspec
 
 from ringrift_cluster.controllers.training import schedule
 from ringrift_cluster.controllers.work_items import params_at
-from ringrift_cluster.protocol.branches import Difference
+from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_object
 from statemachine import setting_texts
 from statemachine.game_configs import GameConfig, Stage
@@ -21,7 +21,7 @@ from statemachine.state import State
 VERSION = "version"
 
 
-def differences(state: State, row: Branch) -> list[Difference]:
+def differences(state: State, row: Branch) -> list[OwnSetting]:
     """What a branch names, and what its parent has there, or had until it took the branch over."""
     spec = row.spec
     before = row.taken_over.settings if row.taken_over is not None else {}
@@ -29,13 +29,13 @@ def differences(state: State, row: Branch) -> list[Difference]:
     text = before[name][0] if name in before else state.settings[name].value
     config = setting_texts.decode(name, text)
     assert isinstance(config, GameConfig)  # the group says so
-    found = [Difference(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(row)]
+    found = [OwnSetting(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(row)]
     for name, project in state.projects().items():
         if (own := project.find(spec.version)) is not None:
             if (old := before.get(f"project/{name}")) is not None:
                 project = msgspec.json.decode(old[0], type=ProjectVersions)
             theirs = project.find(project.selected)
-            found.append(Difference(VERSION, own.title, theirs.title if theirs is not None else ""))
+            found.append(OwnSetting(VERSION, own.title, theirs.title if theirs is not None else ""))
     return found
 
 

@@ -28,7 +28,7 @@ from ringrift_cluster.controllers.learning_comparison import (
     number_of_run,
     value_at,
 )
-from ringrift_cluster.protocol.branches import Difference
+from ringrift_cluster.protocol.branches import OwnSetting
 from statemachine import costs, spending
 from statemachine.game_configs import GameConfig
 from statemachine.matches.elo import SCALE, rankings, table_of
@@ -53,7 +53,7 @@ TEXTS: dict[str, Callable[[float], str]] = {
 }
 
 
-class Standing(Struct, frozen=True):
+class ConfigStanding(Struct, frozen=True):
     """What a config has at a moment."""
 
     spent: Spent
@@ -68,9 +68,9 @@ class Family(Struct, frozen=True):
     config: GameConfig
     branches: tuple[Branch, ...]
     #: of the config and of each branch
-    standings: Mapping[str, Standing]
+    standings: Mapping[str, ConfigStanding]
     #: of each branch
-    differences: Mapping[str, list[Difference]]
+    differences: Mapping[str, list[OwnSetting]]
     #: the results of the whole game, with the models of all
     table: ConfigResults
     #: whether the price of each machine is known
@@ -81,7 +81,7 @@ class Family(Struct, frozen=True):
     troubles: Mapping[str, str] = {}
 
 
-class Group(Struct, frozen=True):
+class RunGroup(Struct, frozen=True):
     """The runs of one way of learning with their control runs, in the order of their starts."""
 
     parent: str
@@ -101,12 +101,12 @@ class Reading(Struct, frozen=True):
     players: tuple[str, ...] = ()
 
 
-def groups_of(branches: Iterable[Branch]) -> dict[str, Group]:
+def groups_of(branches: Iterable[Branch]) -> dict[str, RunGroup]:
     """Branches by parent and group, in the order of their starts."""
     found: dict[str, list[Branch]] = {}
     for row in sorted(branches, key=lambda row: row.seq):
         found.setdefault(f"{row.spec.parent}.{row.spec.group}", []).append(row)
-    return {key: Group(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in found.items()}
+    return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in found.items()}
 
 
 def family_of(state: State, parent: str) -> Family:
@@ -124,7 +124,7 @@ def family_of(state: State, parent: str) -> Family:
         config,
         tuple(rows.values()),
         {
-            key: Standing(one, totals[key].games if key in totals else 0, champions.get(key, ""))
+            key: ConfigStanding(one, totals[key].games if key in totals else 0, champions.get(key, ""))
             for key, one in spent.items()
         },
         {key: differences(state, row) for key, row in rows.items()},
@@ -158,7 +158,7 @@ class Pool:
         return self._differences[us, them]
 
 
-def readings(family: Family, group: Group, pool: Pool) -> list[Reading]:
+def readings(family: Family, group: RunGroup, pool: Pool) -> list[Reading]:
     """What may be said about a group; nothing while a side has no champion, or the champions have not met."""
     found: list[Reading] = []
     for at in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
@@ -168,7 +168,7 @@ def readings(family: Family, group: Group, pool: Pool) -> list[Reading]:
     return found
 
 
-def what_next(family: Family, group: Group, found: Sequence[Reading]) -> str:
+def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
     """What comes next for a group, or what would settle the question."""
     running = [row for row in group.runs if row.status is BranchStatus.RUNNING]
     if not found:
@@ -212,7 +212,7 @@ class _Run(Struct, frozen=True):
     end: float
 
 
-def _read(family: Family, group: Group, pool: Pool, at: str) -> Reading | None:
+def _read(family: Family, group: RunGroup, pool: Pool, at: str) -> Reading | None:
     measure = MEASURES[at]
     ours, controls = _sides(group)
     if not ours:
@@ -233,7 +233,7 @@ def _read(family: Family, group: Group, pool: Pool, at: str) -> Reading | None:
     return Reading(at, spent, compare_settings(group.name, *numbers, spent=spent, earlier=earlier))
 
 
-def _sides(group: Group) -> tuple[list[Branch], list[Branch]]:
+def _sides(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
     """Runs with the changes, and control runs; without those that ended early, if others are left."""
     ours, controls = ([row for row in group.runs if row.spec.control is control] for control in (False, True))
     return _whole(ours), _whole(controls)
@@ -297,7 +297,7 @@ def _numbers(family: Family, pool: Pool, runs: Iterable[_Run], used: float) -> l
     return [one for one in found if one is not None]
 
 
-def _earlier(family: Family, group: Group, pool: Pool, measure: Measure) -> list[list[float]]:
+def _earlier(family: Family, group: RunGroup, pool: Pool, measure: Measure) -> list[list[float]]:
     """The numbers of other runs with the same settings that have used their time: they tell how much runs differ."""
     found = []
     for other in groups_of(family.branches).values():

@@ -24,7 +24,7 @@ MONTH_MS = 30 * DAY_MS
 JOIN_MS = HOUR_MS
 
 
-class Spent(Struct, frozen=True):
+class RentalCosts(Struct, frozen=True):
     """Cents: in an hour at present, in the last 24 hours, in the last 30 days."""
 
     hour: int
@@ -32,7 +32,7 @@ class Spent(Struct, frozen=True):
     month: int
 
 
-def spent(rentals: Rentals, now_ms: int) -> Spent:
+def spent(rentals: Rentals, now_ms: int) -> RentalCosts:
     """What rented machines cost."""
     live = [one for one in rentals.machines.values() if not one.gone]
 
@@ -41,7 +41,7 @@ def spent(rentals: Rentals, now_ms: int) -> Spent:
         past = sum(cost for hour, cost in rentals.cent_ms.items() if (hour + 1) * HOUR_MS > first_ms)
         return -(-(past + sum(one.cents * (now_ms - max(one.billed_ms, first_ms)) for one in live)) // HOUR_MS)
 
-    return Spent(sum(one.cents for one in live), within(DAY_MS), within(MONTH_MS))
+    return RentalCosts(sum(one.cents for one in live), within(DAY_MS), within(MONTH_MS))
 
 
 def join_ms(policy: Autoscaling) -> int:

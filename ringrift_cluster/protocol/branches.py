@@ -110,7 +110,7 @@ class BranchFilter(Cursor, frozen=True, kw_only=True):
     name: Annotated[str, Meta(max_length=64, description="Only this branch, with its other runs.")] = ""
 
 
-class Difference(Struct, frozen=True):
+class OwnSetting(Struct, frozen=True):
     """A field that a branch names, so that it keeps its value there when its parent changes."""
 
     #: its path in the settings, or `version`
@@ -130,7 +130,7 @@ class BranchRun(Struct, frozen=True):
     reason: str
     #: it changes nothing, so that the others have something to be compared with
     control: bool
-    differences: list[Difference]
+    differences: list[OwnSetting]
     #: used, and promised; 0: until a person ends it
     gpu_hours: float
     promised_gpu_hours: float

@@ -14,7 +14,7 @@ import time
 
 from executors.workloads import games, players
 from executors.workloads.modelfile import NetSpec
-from executors.workloads.play import Opponent
+from executors.workloads.play import ModelPlayer
 from ringrift_cluster.config.settings_profiles import fleet_sizes
 
 CONFIGS = ("connect4_2p", "hex8_2p", "hex8_4p", "square19_2p", "hexagonal_4p")
@@ -30,7 +30,7 @@ def main() -> None:
         network = players.network(
             NetSpec(config, sizes.channels, sizes.blocks, lines=sizes.lines == "on"), game, chosen
         )
-        opponent, moves, seconds = Opponent(game, network, time.process_time), list[str](), list[float]()
+        opponent, moves, seconds = ModelPlayer(game, network, time.process_time), list[str](), list[float]()
         for _ in range(ROUNDS):
             began = time.process_time()
             # The models of all others move, and the position of the person is looked at.

@@ -6,7 +6,7 @@ from fastapi import APIRouter
 
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.match_plans import (
-    Played,
+    PlanRows,
     cancel_plan,
     page_of_plans,
     played,
@@ -44,7 +44,7 @@ async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
     return _view(await read_plan(call, command.plan, tests=True))
 
 
-def _view(found: Played) -> AbTest:
+def _view(found: PlanRows) -> AbTest:
     plan, spec, names = found.plan, found.plan.spec, found.names
     record = Record(plan, found.results)
     error = spec.error_milli / 1000
@@ -92,7 +92,7 @@ async def listing(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
     """Tests of two players, newest first."""
     check_status(query.status, PlanStatus)
 
-    def ask(state: State) -> tuple[list[Played], str]:
+    def ask(state: State) -> tuple[list[PlanRows], str]:
         rows, after = page_of_plans(state, query, tests=True)
         return played(state, rows), after
 

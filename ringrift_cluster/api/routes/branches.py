@@ -17,8 +17,8 @@ from ringrift_cluster.controllers import population_history
 from ringrift_cluster.controllers.branch_readings import (
     HOUR_MS,
     Family,
-    Group,
     Pool,
+    RunGroup,
     family_of,
     groups_of,
     readings,
@@ -58,8 +58,8 @@ async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
     How each differs, what its runs have used, and whether it learns better at equal machine time.
     """
 
-    def ask(state: State) -> tuple[list[Group], str]:
-        def wanted(group: Group) -> bool:
+    def ask(state: State) -> tuple[list[RunGroup], str]:
+        def wanted(group: RunGroup) -> bool:
             configs = ("", group.parent, *(row.branch for row in group.runs))
             return query.config in configs and query.name in ("", *_names(group))
 
@@ -73,13 +73,13 @@ async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
     return BranchList(views, after)
 
 
-def _names(group: Group) -> list[str]:
+def _names(group: RunGroup) -> list[str]:
     """What people may call a group: by itself, or by one of its runs."""
     runs = [row.branch for row in group.runs]
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
-def _view(family: Family, group: Group, pool: Pool) -> BranchView:
+def _view(family: Family, group: RunGroup, pool: Pool) -> BranchView:
     running = any(row.status is BranchStatus.RUNNING for row in group.runs)
     population = family.populations.get(group.name)
     if population is not None:

@@ -10,7 +10,7 @@ from msgspec import structs
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.match_plans import (
-    Played,
+    PlanRows,
     cancel_plan,
     page_of_plans,
     read_format,
@@ -77,7 +77,7 @@ async def bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournamen
     return await asyncio.to_thread(_view, found, await _ratings(call.services, found))
 
 
-def _view(found: Played, elo: dict[str, tuple[float, float]]) -> Tournament:
+def _view(found: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
     plan, spec = found.plan, found.plan.spec
     reading = read(plan, found.results)
     return Tournament(
@@ -107,7 +107,7 @@ def match_view(one: Meeting) -> MatchView:
     return MatchView(one.name, one.round, one.a, one.b, *points, one.games, status, one.winner, one.note)
 
 
-async def _ratings(services: Services, found: Played) -> dict[str, tuple[float, float]]:
+async def _ratings(services: Services, found: PlanRows) -> dict[str, tuple[float, float]]:
     """The players' distances from their mean, with half of the interval.
 
     None while some have not met, over others; and none for more pairs than can be fitted in a moment.

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from executors.jobs.game_files import BROKEN, COPIES, EMPTY, OTHER, Games, NoGames, Unknown, read, shared
+from executors.jobs.game_files import BROKEN, COPIES, EMPTY, OTHER, GameFile, NoGames, Unknown, read, shared
 from executors.workloads import shards
 from statemachine.program_templates import OutputRule
 from statemachine.types import Output
@@ -28,7 +28,7 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def look(path: Path, *rules: OutputRule, seen: set[bytes] | None = None, config: str = SQUARE) -> Games:
+def look(path: Path, *rules: OutputRule, seen: set[bytes] | None = None, config: str = SQUARE) -> GameFile:
     return read(path, config, rules, set() if seen is None else seen, path.parent / "copies")
 
 
@@ -83,7 +83,7 @@ def test_a_database_counts_the_games_of_the_config_that_were_not_found_before(fo
     before = one.read_bytes()
     found = look(one, seen=seen)
     assert (found.path, found.games, found.left_out) == (one, 2, {OTHER: 1, EMPTY: 1})
-    assert look(other, seen=seen) == Games(other, 1, {COPIES: 1})
+    assert look(other, seen=seen) == GameFile(other, 1, {COPIES: 1})
     assert one.read_bytes() == before
 
 
@@ -115,8 +115,8 @@ def test_a_file_of_the_built_in_programs_is_read_without_a_rule(folder: Path) ->
     path, number = folder / "games.npz", np.array([7, 7, 8, 9, 9])
     none = np.zeros((5, 1))
     shards.write(path, "tictactoe_2p", shards.Positions(none, none, none, none, number, number, number))
-    assert look(path, config="tictactoe_2p") == Games(path, 3, {})
-    assert look(path) == Games(path, 0, {OTHER: 3})
+    assert look(path, config="tictactoe_2p") == GameFile(path, 3, {})
+    assert look(path) == GameFile(path, 0, {OTHER: 3})
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from executors.jobs import losses
-from executors.jobs.losses import Report, Steps
+from executors.jobs.losses import LossReport, Steps
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ from executors.jobs.losses import Report, Steps
     ],
 )
 def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
-    assert losses.in_line(line) == Report(found, counters)
+    assert losses.in_line(line) == LossReport(found, counters)
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ def test_other_lines_have_none(line: str) -> None:
     ],
 )
 def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
-    assert losses.in_row(json.loads(row)) == Report(found, {"step": 5})
+    assert losses.in_row(json.loads(row)) == LossReport(found, {"step": 5})
 
 
 def test_steps_only_grow() -> None:

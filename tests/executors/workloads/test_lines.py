@@ -10,7 +10,7 @@ import pytest
 import torch
 
 from executors.workloads import games, net
-from executors.workloads.lines import KINDS, Lines
+from executors.workloads.lines import KINDS, LineTables
 from tests.executors.workloads.reference import ReferencePlayer
 
 
@@ -34,7 +34,7 @@ def counted(player: ReferencePlayer) -> Counter[tuple[int, int, int]]:
 @pytest.mark.parametrize("key", ["connect4_2p", "square8_4p", "hex8_3p", "square19_2p", "hexagonal_3p"])
 def test_a_free_cell_is_told_the_lines_through_it_that_one_seat_can_still_complete(key: str) -> None:
     game, player, rng = games.load(key), ReferencePlayer(key), random.Random(1)
-    planes, state, kinds = net.LinePlanes(Lines.of(game)), game.start(1), set()
+    planes, state, kinds = net.LinePlanes(LineTables.of(game)), game.start(1), set()
     while not player.done and len(player.discs) < 60:
         codes = torch.from_numpy(game.observe(state)[:, None] == np.arange(game.codes)[:, None, None]).float()
         told = planes(codes)[0, game.codes :].sum(1).T.reshape(game.width, game.players, len(KINDS)).numpy()

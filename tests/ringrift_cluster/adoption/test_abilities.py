@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from ringrift_cluster.adoption import project
 from ringrift_cluster.adoption.abilities import Abilities, AbilityTrials, fitted, measure
-from ringrift_cluster.adoption.loop_sizes import Speed, choose
+from ringrift_cluster.adoption.loop_sizes import ProgramSpeed, choose
 from ringrift_cluster.adoption.stage_trials import TrialObserver, try_stages
 
 #: an engine with options of its own and four verbs; a match of equal players is won by who begins
@@ -137,7 +137,11 @@ def test_a_few_runs_tell_the_start_from_the_games(start_s: float, game_s: float)
 def test_the_loop_suits_the_speeds_and_the_fleet(
     play: float, match: float, train: float, start: float, jobs: int, players: int
 ) -> None:
-    speeds = {"selfplay": Speed(start, play), "training": Speed(start, train), "evaluation": Speed(start, match)}
+    speeds = {
+        "selfplay": ProgramSpeed(start, play),
+        "training": ProgramSpeed(start, train),
+        "evaluation": ProgramSpeed(start, match),
+    }
     loop = choose(speeds, jobs, players)
     selfplay, training, gate = loop["selfplay"], loop["training"], loop["gate"]
     between, group = training["games_between"], 2 if players == 2 else 2 * players

@@ -17,7 +17,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.fleet_install import place_of
 from ringrift_cluster.cli.fleet_update import outcome_of
 from ringrift_cluster.controllers.autoscaling import ScalingDecision
-from ringrift_cluster.controllers.rentals import Spent
+from ringrift_cluster.controllers.rentals import RentalCosts
 from ringrift_cluster.fleet.inventory import known_at
 from ringrift_cluster.fleet.ssh import Access
 from ringrift_cluster.fleet.update import Update, UpdateOutcome
@@ -53,7 +53,7 @@ def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
     if level >= 3:
         voter.run(setting("rentals", RENTALS))
     services = services_of(voter, {"a": "http://127.0.0.1:1"})
-    services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", Spent(5, 40, 900))
+    services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
     with served(create_app(services)) as url:
 
         def call(*words: str, code: int = 0) -> str:

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.branch_readings import (
     HOUR_MS,
+    ConfigStanding,
     Family,
     Pool,
     Reading,
-    Standing,
     groups_of,
     readings,
     what_next,
@@ -66,7 +66,8 @@ def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "",
         f"{GAME}.{line}".rstrip("."): float(hours) for line, hours in (one.split(":") for one in ends.split())
     }
     standing = {
-        key: Standing(spent(hours := used_hours.get(key, 50), 10 * hours), 0, digest) for key, digest in last.items()
+        key: ConfigStanding(spent(hours := used_hours.get(key, 50), 10 * hours), 0, digest)
+        for key, digest in last.items()
     }
     table = ConfigResults(GAME, tuple(standings), models, {})
     given = {"priced": False, "populations": {}, **more}

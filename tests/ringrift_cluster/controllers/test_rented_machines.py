@@ -7,7 +7,7 @@ import pytest
 from hypothesis import strategies
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.rentals import DAY_MS, HOUR_MS, ProviderReport, Spent, spent, updated
+from ringrift_cluster.controllers.rentals import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, spent, updated
 from ringrift_cluster.controllers.rented_machines import (
     NOTICE_MS,
     Destroy,
@@ -85,9 +85,9 @@ def test_a_machine_costs_the_same_however_often_it_was_looked_at(minutes, cents)
     gone = updated(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
     exact = -(-cents * sum(minutes) // 60)
     assert gone.machines["r"].gone
-    assert spent(rentals, state.now_ms) == Spent(cents, exact, exact)
-    assert spent(gone, state.now_ms) == Spent(0, exact, exact)
-    assert spent(gone, state.now_ms + 2 * DAY_MS) == Spent(0, 0, exact)
+    assert spent(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
+    assert spent(gone, state.now_ms) == RentalCosts(0, exact, exact)
+    assert spent(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
 
 
 def test_a_price_that_rises_counts_from_then_on():

@@ -20,7 +20,7 @@ from typing import Any
 from unittest import mock
 
 from ringrift_cluster.controllers.autoscaling import Offer, facts_of
-from ringrift_cluster.controllers.rentals import Spent, spent
+from ringrift_cluster.controllers.rentals import RentalCosts, spent
 from ringrift_cluster.fleet.provider import Present, ProviderFailed, SoldOut, Wanted
 from ringrift_cluster.fleet.scaling import Autoscaler, ClusterAccess
 from ringrift_cluster.supervise import TaskReport
@@ -312,7 +312,7 @@ class Site:
         if there >= max(needed, 1):
             self.world.fail(f"{needed} machines are needed, {there} are there, and another one is rented")
 
-    def _check_costs(self, said: Spent) -> None:
+    def _check_costs(self, said: RentalCosts) -> None:
         day = sum(islice(reversed(self.cents), int(24 * HOUR_S / STEP_S)))
         month = sum(self.cents)
         for real, counted, budget in (
