@@ -1,6 +1,6 @@
 """The consensus thread: one asyncio loop that drives a `Voter`, and a helper thread that writes snapshots.
 
-A turn is: run the calls of other threads, gather, wait for the disk, settle, answer. Turns run when something arrived
+A turn is: run the calls of other threads, append, wait for the disk, commit, answer. Turns run when something arrived
 and every 20 ms. The thread itself waits for the disk: nothing that could be read meanwhile counts before the wait is
 over, and handing it to another thread costs more than a short one takes.
 """
@@ -224,13 +224,13 @@ class ConsensusThread:
             self._calls.popleft()()
         waiters, self._durable_waiters = self._durable_waiters, []
         writes = voter.dirty
-        settled = voter.gather()
+        committed = voter.append()
         self._flush()
         if writes or voter.batch_waiting:
             voter.sync()
-            voter.settle()
-        elif not settled:
-            voter.settle()
+            voter.commit()
+        elif not committed:
+            voter.commit()
         for waiter in waiters:
             if not waiter.done():
                 waiter.set_result(None)

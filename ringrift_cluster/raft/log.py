@@ -64,7 +64,7 @@ class Journal:
         self._batch = Batch()
         self._birth_id = birth_id
         #: entries at or below are committed or applied here and can never be removed from the tail
-        self.settled = 0
+        self.committed = 0
         #: bytes of the entries held
         self.size_bytes = sum(len(e[0]) for e in self._entries)
         self._dirty = False
@@ -106,9 +106,9 @@ class Journal:
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - the library's names
         index = self._entries[0][1] + entryFrom
-        if index <= self.settled:
+        if index <= self.committed:
             raise Diverged(
-                f"entry {index} was to be removed, but everything up to {self.settled} is committed here; "
+                f"entry {index} was to be removed, but everything up to {self.committed} is committed here; "
                 "this voter or its leader has lost or altered data"
             )
         self.size_bytes -= sum(len(e[0]) for e in self._entries[entryFrom:])
@@ -219,7 +219,7 @@ class Journal:
         self.size_bytes = 1
         self._batch = Batch(clear=True, entries=[base], facts=self._batch.facts)
         self._note("commit", str(index))
-        self.settled = index
+        self.committed = index
         self._dirty = True
 
     def take(self) -> Batch | None:

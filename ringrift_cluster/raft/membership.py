@@ -246,7 +246,7 @@ class Membership:
                 "other_cluster",
                 f"{self.node_id} belongs to cluster {self.cluster_id}, {peer} to {hello.cluster_id}",
             )
-        known = self._configurations.since(self._journal.settled)
+        known = self._configurations.since(self._journal.committed)
         committed = known[0]
         # A peer whose list is later than the last one that is committed here knows more than we do. A log that lost
         # its disk has no list from an entry, so it cannot claim this.

@@ -257,7 +257,7 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
     if not from_leader(voter, peer, append.term):
         return
     journal, raft = voter.journal, voter.raft
-    journal.settled = max(raft.commit, raft.applied)
+    journal.committed = max(raft.commit, raft.applied)
     entries: list[LogEntry] = append.entries
     kept = 0
     while kept < len(entries) and has(voter, entries[kept][1], entries[kept][2]):
@@ -266,14 +266,14 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
     rest = entries[kept:]
     matches = has(voter, *previous)
     conflict = previous[0] if not matches else rest[0][1] if rest else journal.last_index + 1
-    if conflict <= journal.settled:
+    if conflict <= journal.committed:
         raise Diverged(
             f"committed entry {conflict} differs between this voter and {peer}, the leader of term {append.term}; "
             "one of them has lost or altered data"
         )
     if not matches:
         heartbeat(voter, peer, append.term, raft.commit)
-        reply(voter, peer, max(journal.settled, journal.first_index) + 1, success=False)
+        reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
         return
     if not rest:
         heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous[0])))

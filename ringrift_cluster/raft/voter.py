@@ -14,12 +14,12 @@
 Whoever drives it (the consensus thread with asyncio, the simulation with a virtual clock) does, in turns:
 
     deliver / submit / read / ...        whatever arrived
-    gather()                             hand it to the library; appends leave at once
+    append()                             hand it to the library; appends leave at once
     sync()                               one durable batch; the only step that waits, any thread
-    settle()                             release acks and votes, tick, commit, apply, answer
+    commit()                             release acks and votes, tick, commit, apply, answer
     take_task() -> run() -> finish()     now and then: work for another thread (snapshots)
 
-Between `gather` and `settle` nothing else may be called except `deliver`, `submit` and the reads, which only queue.
+Between `append` and `commit` nothing else may be called except `deliver`, `submit` and the reads, which only queue.
 """
 
 from __future__ import annotations
@@ -142,7 +142,7 @@ class Voter:
         self.raft = self.sync_obj.state
         self.raft.applied = max(self.raft.applied, index)
         self.raft.commit = min(max(self.raft.commit, index), self.journal.last_index)
-        self.journal.settled = self.raft.commit
+        self.journal.committed = self.raft.commit
         self.replication = pysyncobj_guard.Replication()
         self.election = prevote.Election()
         self.transfer = leadership_transfer.LeadershipTransfer()
@@ -164,7 +164,7 @@ class Voter:
         self._batch: Batch | None = None
         self._expired_at = 0.0
         self._hand_over_at = 0.0
-        self._settled_at = 0.0
+        self._committed_at = 0.0
         #: the applied index that the buffer's readers were last told of
         self._announced = self.raft.applied
         #: work for another thread
@@ -202,9 +202,9 @@ class Voter:
 
     def begin(self) -> None:
         """One whole turn, before anyone is greeted: a log id that others record must be durable."""
-        self.gather()
+        self.append()
         self.sync()
-        self.settle()
+        self.commit()
 
     @property
     def dirty(self) -> bool:
@@ -218,11 +218,11 @@ class Voter:
 
     @property
     def batch_waiting(self) -> bool:
-        """Whether the last `gather` left something to write."""
+        """Whether the last `append` left something to write."""
         return self._batch is not None
 
-    def gather(self) -> bool:
-        """Hand over what arrived; as the leader, make entries of what waits. Returns whether it settled already.
+    def append(self) -> bool:
+        """Hand over what arrived; as the leader, make entries of what waits. Returns whether `commit` is done.
 
         Acknowledgements may commit what is on disk here: whoever waits for that need not wait for the next write.
         """
@@ -231,14 +231,14 @@ class Voter:
         while self._inbox:
             peer, message = self._inbox.popleft()
             self._receive(peer, message)
-        settled = heard and self.raft.role == LEADER and not self.journal.dirty
-        if settled and not self._idle(now):
-            self.settle()
+        committed = heard and self.raft.role == LEADER and not self.journal.dirty
+        if committed and not self._idle(now):
+            self.commit()
         self.reads.start_barriers(now)
         if self.membership.admitted:
             self._propose(now)
         self._batch = self.journal.take() if self.journal.dirty else None
-        return settled
+        return committed
 
     def _idle(self, now: float) -> bool:
         """Whether a leader that only heard acknowledgements has nothing to do before its next timer.
@@ -248,7 +248,7 @@ class Voter:
         raft = self.raft
         return (
             raft.applied == raft.commit == self.journal.last_index
-            and now - self._settled_at < IDLE_S
+            and now - self._committed_at < IDLE_S
             and not (self.reads.waiting or self.proposals.owes_answers or self.proposals.held)
             and self.changes.running is None
         )
@@ -266,7 +266,7 @@ class Voter:
             proposals.forward(leader, now)
 
     def sync(self) -> None:
-        """Write what `gather` found. May run in another thread. Raises DiskFailed."""
+        """Write what `append` found. May run in another thread. Raises DiskFailed."""
         batch, self._batch = self._batch, None
         if batch is None:
             return
@@ -277,12 +277,12 @@ class Voter:
         self.counters.fsync_s += took
         self.counters.fsync_max_s = max(self.counters.fsync_max_s, took)
 
-    def settle(self) -> None:
-        """Everything gathered is durable: show it, tick, apply, answer. Raises what must end the voter."""
-        now = self._settled_at = self.clock()
+    def commit(self) -> None:
+        """Everything appended is durable: show it, tick, apply, answer. Raises what must end the voter."""
+        now = self._committed_at = self.clock()
         raft, proposals = self.raft, self.proposals
         pysyncobj_guard.release(self)
-        self.journal.settled = max(raft.commit, raft.applied)
+        self.journal.committed = max(raft.commit, raft.applied)
         led = raft.role == LEADER
         self.sync_obj.tick(election=prevote.may_begin(self, now))
         if led and raft.role != LEADER:
@@ -356,10 +356,10 @@ class Voter:
         """As the leader: append a list of voters; it counts from now on. Returns its index."""
         if not self.membership.configuration.index:
             # Before the first list of voters there was no cluster: a new one begins at this release's level.
-            self._append(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-        return self._append(ConfigureVoters(voters, request), configuration=True)
+            self._append_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+        return self._append_command(ConfigureVoters(voters, request), configuration=True)
 
-    def _append(self, command: Command, *, configuration: bool = False) -> int:
+    def _append_command(self, command: Command, *, configuration: bool = False) -> int:
         term = self.raft.term
         entry = encode_entry(term, self.proposals.stamp(term, self.clock()), [encode_command(command)])
         self.sync_obj.append(entry, configuration=configuration)

@@ -68,7 +68,7 @@ def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
     """Every append goes to the library as it came, which truncates behind its previous entry."""
     if not guard.from_leader(voter, peer, append.term):
         return
-    voter.journal.settled = 0
+    voter.journal.committed = 0
     message = {
         "type": "append_entries",
         "term": append.term,

@@ -327,18 +327,18 @@ class VoterMachine:
         durable, self._durable = self._durable, []
         dirty = self.node.dirty
         try:
-            settled = self.node.gather()
+            committed = self.node.append()
         except Removed:
             self._leave()
             return
-        if settled:
+        if committed:
             # A leader may commit and apply what it was told, before its next write.
             self._watch(self)
         if dirty or self.node.batch_waiting:
             self._busy = True
             self._world.after(self._world.between(*self.disk.fsync_s), lambda: self._synced(life, durable))
         else:
-            self._settle(durable, settled=settled)
+            self._commit(durable, committed=committed)
 
     def _synced(self, life: int, durable: list[Callable[[], None]]) -> None:
         if life != self.life or self.node is None:
@@ -354,14 +354,14 @@ class VoterMachine:
             self._end()
             self.on_end(str(error))
             return
-        self._settle(durable)
+        self._commit(durable)
 
-    def _settle(self, durable: list[Callable[[], None]], *, settled: bool = False) -> None:
+    def _commit(self, durable: list[Callable[[], None]], *, committed: bool = False) -> None:
         node = self.node
         assert node is not None
         try:
-            if not settled:
-                node.settle()
+            if not committed:
+                node.commit()
         except Removed:
             self._leave()
             return

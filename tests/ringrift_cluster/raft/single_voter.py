@@ -121,9 +121,9 @@ class Guarded:
         self.reached = dict(addresses)
 
     def turn(self) -> None:
-        self.node.gather()
+        self.node.append()
         self.node.sync()
-        self.node.settle()
+        self.node.commit()
 
     def get(self, peer: str, *messages: Message) -> None:
         """Messages of a peer, and one whole turn."""

@@ -24,22 +24,22 @@ class TestAcksAndVotesWaitForTheDisk:
     def test_an_ack_leaves_after_the_sync(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
-        voter.node.gather()
+        voter.node.append()
         assert not voter.sent
         voter.node.sync()
         assert 2 in voter.disk.entries
         assert not voter.sent
-        voter.node.settle()
+        voter.node.commit()
         assert [m for _, m in voter.sent] == [AppendReply(1, 3, True, 2)]
 
     def test_a_vote_leaves_after_the_sync(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.node.deliver("c", RequestVote(4, 9, 3))
-        voter.node.gather()
+        voter.node.append()
         assert not voter.take(Vote)
         voter.node.sync()
         assert (voter.disk.facts["term"], voter.disk.facts["vote"]) == ("4", "c")
-        voter.node.settle()
+        voter.node.commit()
         assert voter.take(Vote) == [("c", Vote(4))]
 
     def test_a_request_for_votes_leaves_after_its_term_is_durable(self, tmp_path):
@@ -47,7 +47,7 @@ class TestAcksAndVotesWaitForTheDisk:
         voter.follow(term=1, last=2)
         voter.raft.deadline = 0.0
         voter.node.election.ordered_in = voter.raft.term
-        voter.node.settle()
+        voter.node.commit()
         assert voter.raft.term == 2
         assert not voter.take(RequestVote)
         voter.turn()
@@ -60,13 +60,13 @@ class TestAcksAndVotesWaitForTheDisk:
         answers = []
         voter.acknowledge("b", 2)
         voter.node.submit([], 5.0, answers.append)
-        voter.node.gather()
+        voter.node.append()
         index = voter.node.journal.last_index
         assert any(m.entries for _, m in voter.take(AppendEntries))
         assert index not in voter.disk.entries
         voter.node.deliver("b", AppendReply(term, index + 1, True, index))
         voter.node.sync()
-        voter.node.settle()
+        voter.node.commit()
         assert voter.raft.commit < index
         voter.turn()
         assert isinstance(answers[0], Proposed)
@@ -98,7 +98,7 @@ class TestAcksAndVotesWaitForTheDisk:
 
         voter.disk.write = fail  # type: ignore[method-assign]
         voter.node.deliver("b", AppendEntries(1, 1, 1, 0, entries(2, 2, 1)))
-        voter.node.gather()
+        voter.node.append()
         with pytest.raises(DiskFailed):
             voter.node.sync()
         assert not voter.take(AppendReply)

@@ -372,17 +372,17 @@ class TestABadVoter:
                 leader = await cluster.leader()
                 name = next(n for n, r in cluster.running.items() if r is leader)
                 most, node = 0, leader._thread.voter
-                gather = node.gather
+                append = node.append
 
-                def slow_gather() -> bool:
+                def slow_append() -> bool:
                     nonlocal most
                     most = max(
                         most, sum(len(e[0]) for _, m in node._inbox if isinstance(m, AppendEntries) for e in m.entries)
                     )
                     time.sleep(0.002)  # the slow voter itself
-                    return gather()
+                    return append()
 
-                node.gather = slow_gather
+                node.append = slow_append
                 knock = Knock(
                     int(cluster.voters[name].rpartition(":")[2]), SECRET, greeting("c", voters=("a", "b", "c"))
                 )
