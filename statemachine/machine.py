@@ -67,7 +67,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.matches import gauntlets, plans
@@ -86,7 +86,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     DrainGpu: peers.drain_gpu,
     RemovePeer: peers.remove,
     AddWork: work.add,
-    ChainWork: work.add_chained,
+    AddWork2: work.add_chained,
     ClaimWork: work.claim,
     PlaceWork: work.place,
     CancelWork: work.cancel,

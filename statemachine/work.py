@@ -17,7 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine import checkpoints, project_versions, speeds
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
 from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
@@ -92,7 +92,7 @@ def add(txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET) -> 
     return {"work": cmd.work, "status": "pending"}
 
 
-def add_chained(txn: Txn, cmd: ChainWork) -> dict[str, object]:
+def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
     """Queue an item that takes files from items it depends on."""
     names = {take.name for take in cmd.takes}
     if len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):

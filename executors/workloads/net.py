@@ -37,7 +37,7 @@ class Convolution(nn.Module):
 
 
 class LinePlanes(nn.Module):
-    """Adds the planes of `Lines` to those of the codes. It learns nothing."""
+    """Adds the planes of `LineTables` to those of the codes. It learns nothing."""
 
     cells: Tensor
     worth: Tensor

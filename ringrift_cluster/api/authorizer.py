@@ -51,7 +51,7 @@ from statemachine.commands.peers import DrainGpu, JoinPeer, LeavePeer, RecordHea
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import RedeemToken
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, ClaimWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, RetryWork
 from statemachine.replica import Replica
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.tokens import Token
@@ -321,7 +321,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
     **dict.fromkeys(
         (
             AddWork,
-            ChainWork,
+            AddWork2,
             CancelWork,
             RetryWork,
             StopJob,

@@ -20,7 +20,7 @@ from statemachine.commands.models import KeepModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
-from statemachine.commands.work import ChainWork
+from statemachine.commands.work import AddWork2
 from statemachine.replica import Consistency
 
 #: what somebody wants with a command; those of the leader alone have no words
@@ -45,7 +45,7 @@ def level_for(command: Command) -> int:
 
 
 def asked_for(effect: Effect) -> str:
-    if isinstance(effect, ChainWork):
+    if isinstance(effect, AddWork2):
         first = effect.takes[0]
         return f"the input {first.name!r} that the item {first.work!r} makes"
     if isinstance(effect, ChangeSetting):

@@ -13,7 +13,7 @@ from ringrift_cluster.controllers.work_items import taking
 from ringrift_cluster.old_clients.names import PARAMETERS
 from statemachine import heuristics, queries
 from statemachine.commands import FEATURE_LEVELS
-from statemachine.commands.work import AddWork, ChainWork
+from statemachine.commands.work import AddWork, AddWork2
 from statemachine.game_configs import GameConfig, Stage
 from statemachine.program_templates import Template
 from statemachine.schema.work import Work
@@ -96,7 +96,7 @@ def unknown_words(state: State, command: AddWork) -> list[str]:
 
 def inputs_of(command: AddWork) -> list[str]:
     """The names of an item's inputs, those included that other items make."""
-    takes = command.takes if isinstance(command, ChainWork) else ()
+    takes = command.takes if isinstance(command, AddWork2) else ()
     return [*(one.name for one in command.inputs), *(one.name for one in takes)]
 
 
@@ -211,6 +211,6 @@ def _maker_of_first_model(state: State, config: str, old: Work | None) -> str:
     """The item from which an item takes its model, or took it when it was queued; empty when there is a champion."""
     if old is not None:
         return next((take.work for take in old.takes or () if take.name == "model"), "")
-    if state.cluster.feature_level < FEATURE_LEVELS[ChainWork] or queries.champion(state, config):
+    if state.cluster.feature_level < FEATURE_LEVELS[AddWork2] or queries.champion(state, config):
         return ""
     return state.index.unique.get(f"initial/{config}", "")

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from executors.jobs.templates import seed_of
 from statemachine import queries
-from statemachine.commands.work import AddWork, ChainWork
+from statemachine.commands.work import AddWork, AddWork2
 from statemachine.game_configs import ParamsByGames, Stage
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.jobs import Actual, Desired, Job
@@ -140,11 +140,11 @@ def work_item(
     return taking(item, Take("data", data_of)) if data_of else item
 
 
-def taking(command: AddWork, *takes: Take) -> ChainWork:
+def taking(command: AddWork, *takes: Take) -> AddWork2:
     """The item with more files that other items make, for which it waits."""
-    own = command.takes if isinstance(command, ChainWork) else ()
+    own = command.takes if isinstance(command, AddWork2) else ()
     depends_on = tuple(dict.fromkeys((*command.depends_on, *(take.work for take in takes))))
-    return ChainWork(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*own, *takes)})
+    return AddWork2(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*own, *takes)})
 
 
 def placeholder_job(state: State, row: Work, peer: str, gpus: tuple[str, ...]) -> Job:

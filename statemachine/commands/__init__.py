@@ -32,7 +32,7 @@ from statemachine.commands.models import KeepModel, RefuseModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
-from statemachine.commands.work import AddWork, ChainWork
+from statemachine.commands.work import AddWork, AddWork2
 from statemachine.types import Id, Natural, Short
 
 T = TypeVar("T")
@@ -68,7 +68,7 @@ _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 #: commands that came after level 1, and the feature level that lets them into the log
 FEATURE_LEVELS: dict[type[Struct], int] = {
-    **dict.fromkeys((ChainWork, ResumeGauntlet, RefuseModel), 2),
+    **dict.fromkeys((AddWork2, ResumeGauntlet, RefuseModel), 2),
     **dict.fromkeys((StartPlan, RecordMeeting, ForfeitMatch, EndPlan), 2),
     **dict.fromkeys((StartSearch, BeginGeneration, TellCandidate, EndSearch), 2),
     VoidNodeMatches: 2,

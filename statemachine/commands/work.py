@@ -39,8 +39,8 @@ class AddWork(Base, frozen=True, tag="work.add"):
         return next((i.digest for i in self.inputs if i.name in ("model", "init")), "")
 
 
-class ChainWork(AddWork, frozen=True, tag="work.add.2"):
-    """Queue an item that also takes files from items it depends on. They become its inputs when those complete."""
+class AddWork2(AddWork, frozen=True, tag="work.add.2"):
+    """Version 2 of AddWork: the item also takes files from items it depends on, as inputs when those complete."""
 
     takes: Annotated[tuple[Take, ...], Meta(max_length=32)] = ()
 

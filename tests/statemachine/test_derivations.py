@@ -8,7 +8,7 @@ import pytest
 from statemachine import derivations
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.work import ChainWork
+from statemachine.commands.work import AddWork2
 from statemachine.program_templates import Template
 from statemachine.project_versions import COMMIT, ProjectVersion, ProjectVersions
 from statemachine.schema.models import Source
@@ -84,7 +84,7 @@ def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_
     data = Output("data.npz", digest_of("data"), 5, "data")
     cluster.do(completed("export", counts={}, outputs=(data,)))
     cluster.do(
-        ChainWork("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
+        AddWork2("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
     )
     cluster.do(bound("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
     row = cluster.state.derivations[digest_of("m")]

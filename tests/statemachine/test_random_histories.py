@@ -37,7 +37,7 @@ from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHe
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
 from statemachine.matches.elo import rankings, table_of
 from statemachine.matches.tallies import games_of
@@ -484,7 +484,7 @@ class Histories(RuleBasedStateMachine):
     @rule(work=works, maker=works, output=st.sampled_from(("", "games", "model")))
     def chain(self, work: str, maker: str, output: str) -> None:
         takes = (Take("made", maker, output),)
-        self.send(ChainWork(work, "training", CONFIGS[0], template="run", depends_on=(maker,), takes=takes))
+        self.send(AddWork2(work, "training", CONFIGS[0], template="run", depends_on=(maker,), takes=takes))
 
     @rule(peer=peers, ago=st.sampled_from((0, 5_000)))
     def void_all_of_a_node(self, peer: str, ago: int) -> None:

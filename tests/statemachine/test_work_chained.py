@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.game_configs import Step
 from statemachine.setting_texts import decode, encode
@@ -25,7 +25,7 @@ from tests.support.state_machine import (
     template,
 )
 
-EXPORT = ChainWork("export", "export", CONFIG, depends_on=("play",), takes=(Take("games", "play", "g.npz"),))
+EXPORT = AddWork2("export", "export", CONFIG, depends_on=("play",), takes=(Take("games", "play", "g.npz"),))
 
 
 def done(work: str, work_type: str = "selfplay") -> tuple:
@@ -52,7 +52,7 @@ def test_an_item_gets_the_file_of_another_when_that_completes():
 def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_first_one():
     cluster = given(claimable("play"), *done("play"))
     takes = (Take("a", "play"), Take("b", "play", "games"))
-    cluster.do(ChainWork("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),)))
+    cluster.do(AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),)))
     assert [i.name for i in cluster.state.work["x"].spec.inputs] == ["c", "a", "b"]
     cluster.refuses(
         replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play' made no model", "it made g.npz"
@@ -88,7 +88,7 @@ def test_what_is_taken_is_depended_on_and_has_a_name_of_its_own():
     cluster = given(claimable("play"))
     cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "does not depend on it")
     cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "two inputs of one name")
-    assert AddWork.__struct_fields__ == ChainWork.__struct_fields__[:-1]
+    assert AddWork.__struct_fields__ == AddWork2.__struct_fields__[:-1]
 
 
 @pytest.mark.parametrize(

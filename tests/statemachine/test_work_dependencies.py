@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from statemachine.commands import Command
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.commands.work import CancelWork, ChainWork, RetryWork
+from statemachine.commands.work import AddWork2, CancelWork, RetryWork
 from statemachine.errors import Code
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from statemachine.settings import Retention
@@ -54,7 +54,7 @@ def test_an_item_may_depend_only_on_what_exists():
     cluster = at_level(3, claimable("first"))
     cluster.refuses(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'", "does not exist")
     takes = (Take("games", "frist"),)
-    cluster.refuses(ChainWork("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "does not exist")
+    cluster.refuses(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "does not exist")
     cluster.do(waits("second", "first"))
 
 
@@ -91,7 +91,7 @@ def test_a_long_chain_ends_in_one_step():
 
 def test_an_item_whose_file_is_missing_takes_those_with_it_that_wait_for_it():
     takes = (Take("model", "first", "model"),)
-    cluster = at_level(3, claimable("first"), ChainWork("x", "export", depends_on=("first",), takes=takes))
+    cluster = at_level(3, claimable("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
     cluster.do(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))
     assert (cluster.status("x"), cluster.status("y")) == ("cancelled", "cancelled")
     assert "made no model" in cluster.state.work["y"].reason
@@ -104,7 +104,7 @@ def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(
     cluster = cluster.restored() if twin else cluster
     cluster.after(3 * KEPT_MS)
     # A file of it can still be taken, and a second attempt still finds it.
-    cluster.do(ChainWork("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
+    cluster.do(AddWork2("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
     assert cluster.state.work["x"].spec.inputs == (Input("games", digest_of("g")),)
     cluster.do(claimed("d", limit=2), failed("second"), completed("x", counts={}))
     cluster.after(KEPT_MS // 2)

@@ -55,7 +55,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
-from statemachine.commands.work import AddWork, CancelWork, ChainWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
@@ -328,7 +328,7 @@ def _chained(state: State, rng: random.Random) -> Iterator[Command]:
     # Of an item that has ended, it takes the files at once.
     maker = rng.choice([w for w, row in state.work.items() if row.spec.work_type == "selfplay"] or ["item0"])
     name = f"chained{rng.randrange(90)}"
-    yield ChainWork(name, "export", CONFIGS[0], template="run", depends_on=(maker,), takes=(Take("games", maker),))
+    yield AddWork2(name, "export", CONFIGS[0], template="run", depends_on=(maker,), takes=(Take("games", maker),))
 
 
 def _second_thoughts(state: State, rng: random.Random) -> Iterator[Command]:

@@ -13,7 +13,7 @@ from statemachine.commands.models import RefuseModel
 from statemachine.commands.plans import ForfeitMatch
 from statemachine.commands.populations import EndRound
 from statemachine.commands.searches import BeginGeneration
-from statemachine.commands.work import ChainWork
+from statemachine.commands.work import AddWork2
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
@@ -65,4 +65,4 @@ async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx
 
 def test_every_later_command_that_a_request_can_cause_has_words() -> None:
     of_the_leader = {ResumeGauntlet, RefuseModel, ForfeitMatch, BeginGeneration, EndRound}
-    assert FEATURE_LEVELS.keys() == ASKED.keys() | of_the_leader | {ChainWork}
+    assert FEATURE_LEVELS.keys() == ASKED.keys() | of_the_leader | {AddWork2}

@@ -14,7 +14,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
-from statemachine.commands.work import AddWork, CancelWork, ChainWork
+from statemachine.commands.work import AddWork, AddWork2, CancelWork
 from statemachine.game_configs import Stage, Step, Training
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
@@ -199,7 +199,7 @@ def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_
     export, filtering, training = queue_training(cluster.state)
     assert isinstance(export, AddWork)
     assert [i.name for i in export.inputs] == ["games-0000.npz", "games-0001.npz"]
-    assert isinstance(training, ChainWork)
+    assert isinstance(training, AddWork2)
     assert [i.name for i in training.inputs] == ["init"]
     cluster.do(export, filtering, training)
     assert queue_training(cluster.state) == []
