@@ -125,6 +125,8 @@ class Proxy:
         self.cut_after_up: int | None = None
         self.cut_after_down: int | None = None
         self.cuts = 0
+        #: connections that came while it was closed
+        self.refused = 0
         self._target = target
         self._writers: set[asyncio.StreamWriter] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -159,6 +161,7 @@ class Proxy:
         far = None
         try:
             if self.closed:
+                self.refused += 1
                 return
             far_reader, far = await asyncio.open_connection("127.0.0.1", self._target)
             self._writers |= {writer, far}

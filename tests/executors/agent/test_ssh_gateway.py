@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -165,7 +164,8 @@ async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd,
         first = one.place("w1", pulse(tmp_path / "go"))
         await one.says(first.job, "beat")
         second = one.place("w2", program(GAMES))
-        await asyncio.sleep(0.5)
+        beats = len(one.cluster.beats)
+        await eventually(lambda: len(one.cluster.beats) >= beats + 5)
         assert one.cluster.state.jobs[second.job].actual is Actual.PENDING
         (tmp_path / "go").touch()
         await one.ended("w2")

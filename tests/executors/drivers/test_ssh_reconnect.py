@@ -29,7 +29,7 @@ async def test_a_connection_that_is_cut_while_a_job_runs_is_made_again_and_the_j
         driver = one.gateway.hosts["h1"].driver
         await eventually(lambda: not driver.is_reachable())
         beats = len(one.cluster.beats)
-        await asyncio.sleep(0.5)
+        await eventually(lambda: one.proxy.refused)
         assert [b.peer for b in one.cluster.beats[beats + 1 :]] == []
         one.proxy.closed = False
         await eventually(driver.is_reachable)
