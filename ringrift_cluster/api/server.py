@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import socket
@@ -18,7 +17,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.config.members import urls_in_log
 from ringrift_cluster.connections.cross_site import Headers, Names, names_of, why_refused
 from ringrift_cluster.connections.limits import Connections
-from ringrift_cluster.connections.listener import HttpListener
+from ringrift_cluster.connections.listener import HasTransport, HttpListener
 
 log = logging.getLogger("ringrift.api")
 
@@ -40,8 +39,8 @@ class NodeHttpServer(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         kind, connections = self.config.http_protocol_class, self._connections
 
-        def connection() -> asyncio.Protocol:
-            return kind(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg]
+        def connection() -> HasTransport:
+            return kind(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg, return-value]
 
         for one in sockets or ():
             one.setblocking(False)

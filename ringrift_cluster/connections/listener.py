@@ -15,17 +15,16 @@ import logging
 import socket
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv6Address, ip_address
-from typing import TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ringrift_cluster.connections.limits import refusal_response
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
 log = logging.getLogger(__name__)
-P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 #: unauthenticated connections at one time, on the Raft port
 MAX_PENDING = 64
@@ -33,6 +32,16 @@ MAX_PENDING = 64
 ACCEPTED_IN_A_ROW = 16
 #: after a failed accept (the process or the kernel has no file descriptors left), try again after this
 PAUSE_S = 0.1
+
+
+class HasTransport(Protocol):
+    """An asyncio protocol that shows its transport; None until its TLS handshake is complete."""
+
+    @property
+    def transport(self) -> asyncio.Transport | None: ...
+
+
+P = TypeVar("P", bound=HasTransport)
 
 
 @dataclass(eq=False, slots=True)
@@ -129,10 +138,26 @@ async def connect(
     if tls is not None and clear_too:
         async with asyncio.timeout(handshake_s):
             tls = tls if await speaks_tls(taken) else None
-    loop = asyncio.get_running_loop()
-    return await loop.connect_accepted_socket(
-        protocol, taken, ssl=tls, ssl_handshake_timeout=handshake_s if tls else None
-    )
+    made: Any = protocol()
+    with aborted_on_cancel(made):
+        return await asyncio.get_running_loop().connect_accepted_socket(
+            lambda: made, taken, ssl=tls, ssl_handshake_timeout=handshake_s if tls else None
+        )
+
+
+@contextlib.contextmanager
+def aborted_on_cancel(protocol: HasTransport) -> Iterator[None]:
+    """End a connection at once when the task that makes it is cancelled.
+
+    If the handshake has just ended, asyncio would wait half a minute for the other end to close TLS, and keep the
+    socket's number from the next connection that gets it.
+    """
+    try:
+        yield
+    except asyncio.CancelledError:
+        if protocol.transport is not None:
+            protocol.transport.abort()
+        raise
 
 
 async def speaks_tls(taken: socket.socket) -> bool:
@@ -170,7 +195,7 @@ class HttpListener:
         self,
         listener: socket.socket,
         tls: ssl.SSLContext | None,
-        protocol: Callable[[], asyncio.Protocol],
+        protocol: Callable[[], HasTransport],
         refusals: Counter[str],
         *,
         handshakes: int,

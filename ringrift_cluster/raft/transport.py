@@ -15,7 +15,13 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import partial
 from typing import Protocol
 
-from ringrift_cluster.connections.listener import PendingConnection, PendingConnections, accept, connect
+from ringrift_cluster.connections.listener import (
+    PendingConnection,
+    PendingConnections,
+    aborted_on_cancel,
+    accept,
+    connect,
+)
 from ringrift_cluster.protocol.voters import split_address
 from ringrift_cluster.raft.errors import PortTaken
 from ringrift_cluster.raft.handshake import (
@@ -58,7 +64,12 @@ class LinkProtocol(asyncio.StreamReaderProtocol):
         self.reader = asyncio.StreamReader(limit=READ_LIMIT)
         self._receiver: Callable[[bytes], None] | None = None
         self._fed_bytes = 0
+        self.transport: asyncio.Transport | None = None
         super().__init__(self.reader)
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.transport = transport
+        super().connection_made(transport)
 
     def data_received(self, data: bytes) -> None:
         if self._receiver is not None:
@@ -321,9 +332,11 @@ class Transport:
 
     async def _open(self, host: str, port: int, tls: ssl.SSLContext | None) -> tuple[asyncio.Transport, LinkProtocol]:
         """Connect to a voter; while a cluster moves to TLS, without it if the voter does not speak it."""
+        wire = LinkProtocol()
         try:
             async with asyncio.timeout(HANDSHAKE_S):
-                return await asyncio.get_running_loop().create_connection(LinkProtocol, host, port, ssl=tls)
+                with aborted_on_cancel(wire):
+                    return await asyncio.get_running_loop().create_connection(lambda: wire, host, port, ssl=tls)
         except NO_TLS:
             if tls is None or not self._security.clear_too:
                 raise

@@ -1,0 +1,50 @@
+"""A connection whose task is cancelled just as its TLS handshake ends is closed at once, on either side."""
+
+import asyncio
+import socket
+from contextlib import ExitStack
+
+import pytest
+
+from ringrift_cluster.connections.listener import connect
+from ringrift_cluster.raft import transport
+from ringrift_cluster.raft.handshake import Security
+from ringrift_cluster.raft.status import Counters
+from ringrift_cluster.security.tls import Tls
+from tests.support.pki import Authority
+
+
+@pytest.mark.parametrize("side", ["accepts", "dials"])
+async def test_the_other_end_is_not_waited_for(tmp_path, monkeypatch, side):
+    tls, loop = Tls(Authority(tmp_path / "pki").issue("a")), asyncio.get_running_loop()
+    lost = asyncio.Event()
+
+    class Cancelling(transport.LinkProtocol):
+        def connection_made(self, made):
+            super().connection_made(made)
+            ours.cancel()
+
+        def connection_lost(self, error):
+            super().connection_lost(error)
+            lost.set()
+
+    with ExitStack() as sockets:
+        listener = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
+        listener.setblocking(False)
+        if side == "accepts":
+            far = socket.create_connection(listener.getsockname())
+            taken, _ = await loop.sock_accept(listener)
+            ours = loop.create_task(connect(taken, Cancelling, tls.link_server(), 60, clear_too=False))
+            silent = tls.link_client().wrap_socket(far, do_handshake_on_connect=False)
+        else:
+            monkeypatch.setattr(transport, "LinkProtocol", Cancelling)
+            links = transport.Transport("a", "", Security(None, tls.link_server, tls.link_client), 0, Counters(), None)
+            ours = loop.create_task(links._open(*listener.getsockname(), tls.link_client()))
+            far, _ = await loop.sock_accept(listener)
+            silent = tls.link_server().wrap_socket(far, server_side=True, do_handshake_on_connect=False)
+        sockets.enter_context(silent).settimeout(60)
+        shaken = asyncio.ensure_future(asyncio.to_thread(silent.do_handshake))
+        await asyncio.gather(ours, shaken, return_exceptions=True)
+        assert ours.cancelled()
+        async with asyncio.timeout(10):  # asyncio itself gives up after 30 s
+            await lost.wait()
