@@ -66,6 +66,8 @@ class NodeFacts:
         self._foreign_programs = gpu_health.ForeignPrograms() if gpu_health.in_container() else None
         #: GPUs whose memory is not free since their job ended, and when that was
         self._settling: dict[str, float] = {}
+        #: those of them whose time was over when the last scan began; only a scan can show that memory is not free
+        self._overdue: frozenset[str] = frozenset()
 
     @property
     def unsettled(self) -> frozenset[str]:
@@ -102,10 +104,10 @@ class NodeFacts:
 
     async def facts(self) -> PeerFacts:
         """The present facts. Scans the GPUs when it is time, or while their memory should become free."""
-        now = self._context.clock.boot_s()
-        if self._settling or now - self._scanned_s >= self._context.options.gpu_scan_every_s:
-            settling, held = frozenset(self._settling), self._held_gpus()
-            await self._context.on_disk(self._scan_gpus, settling, held)
+        now, settling = self._context.clock.boot_s(), dict(self._settling)
+        self._overdue = frozenset(uuid for uuid, since in settling.items() if now - since >= GPU_SETTLE_S)
+        if settling or now - self._scanned_s >= self._context.options.gpu_scan_every_s:
+            await self._context.on_disk(self._scan_gpus, frozenset(settling), self._held_gpus())
         return await self._context.on_disk(self._facts)
 
     def ended(self, gpus: Collection[str]) -> None:
@@ -201,8 +203,7 @@ class NodeFacts:
 
     def _is_late(self, uuid: str) -> bool:
         """Whether the memory of an ended job should be free by now and is not."""
-        since = self._settling.get(uuid)
-        return since is not None and self._context.clock.boot_s() - since >= GPU_SETTLE_S
+        return uuid in self._overdue and uuid in self._settling
 
     def _settle(self, uuid: str, ours: int, settling: bool) -> None:
         """Note the memory in use on a GPU; it is free when that is as low as before the job."""

@@ -215,6 +215,29 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
     run(go)
 
 
+def test_a_gpu_whose_job_ends_during_a_slow_scan_has_no_fault_before_the_next_one_has_looked(
+    tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
+
+    async def go() -> None:
+        driver.plays("device uuid=GPU-0")
+        async with node(tmp_path / "n") as one:
+            scanner = NvmlScanner()
+            context = replace(one.agent.node._context, options=replace(LOOKING, gpu_scan_every_s=0.0))
+            facts = node_facts.NodeFacts(context, scanner, dict)
+            facts.first_facts()
+            scan = scanner.scan
+            with monkeypatch.context() as patch:
+                patch.setattr(scanner, "scan", lambda: facts.ended(["GPU-0"]) or scan())
+                assert [gpu.fault for gpu in (await facts.facts()).gpus] == [""]
+            assert facts.unsettled == {"GPU-0"}
+            await facts.facts()
+            assert not facts.unsettled
+
+    run(go)
+
+
 def test_pages_that_the_kernel_keeps_after_a_job_are_neither_a_fault_nor_a_strangers(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
