@@ -220,13 +220,15 @@ class Cluster:
     def send_much(self) -> None:
         """With everybody up and nothing lost, entries are sent to each voter once.
 
-        To one that joins meanwhile, more than the new ones are sent.
+        To one that joins meanwhile, or still fetches a snapshot, more than the new ones are sent.
         """
         leader = self.leader()
         if leader is None or leader.node is None or not self.membership.at_rest:
             return
         sent, last, orders = self.network.entries_sent, leader.node.journal.last_index, self.membership.orders
         self._busy_for(leader, 0.5)
+        if min(leader.node.raft.match_index.values(), default=last) + 1 < leader.node.journal.first_index:
+            return
 
         def count() -> None:
             if self.leader() is not leader or leader.node is None or self.membership.orders != orders:
