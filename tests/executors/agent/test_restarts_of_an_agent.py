@@ -97,7 +97,7 @@ async def test_a_failure_while_no_agent_was_there_is_followed_by_a_restart_of_th
         await one.crash()
         folder = one.folder(job.job)
         (folder / "go").touch()
-        await eventually(lambda: (folder / "exit.json").exists())
+        await eventually(lambda: (folder / "exit.json").exists() and not strays_of(tmp_path))
         tried, propose, one.cluster.cut = list[Any](), one.cluster.propose, True
 
         async def proposed(commands: Any) -> Any:
