@@ -12,6 +12,7 @@ from typing import Any
 import httpx
 
 from executors.agent.context import AgentOptions
+from executors.agent.reconcile import Phase
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.drivers.ssh.login import SshTarget
 from executors.jobs import shim
@@ -130,9 +131,10 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
     try:
         await one.joined()
         yield one
-        for attempt in one.runners:
+        for attempt in (left := one.runners):
             attempt.disown()
-        await eventually(lambda: not any(a.is_alive for a in one.runners))
+        # The program of one that is still being prepared may run already.
+        await eventually(lambda: not any(a.is_alive or a.phase is Phase.PREPARING for a in left))
     finally:
         await one.crash()
         await one.http.aclose()
