@@ -46,6 +46,8 @@ _PER_COMMAND = 8
 _PATIENCE_S = 300.0
 #: commands of one forward message
 _FORWARD_BYTES = 2 << 20
+#: where the numbers of forwarded proposals may begin; half of what a message holds
+_FIRST_NUMBERS = 2**61
 
 
 class Proposal(Struct, eq=False):
@@ -78,8 +80,14 @@ class Proposals:
     """What callers of this voter (and of voters that forward to it) wait for."""
 
     def __init__(
-        self, limits: RaftLimits, timing: RaftTiming, counters: Counters, send: Callable[[str, Message], None]
+        self,
+        limits: RaftLimits,
+        timing: RaftTiming,
+        counters: Counters,
+        send: Callable[[str, Message], None],
+        salt: int,
     ):
+        """`salt` is random, and another one at each start of the voter."""
         self._limits = limits
         self._timing = timing
         self._counters = counters
@@ -92,7 +100,8 @@ class Proposals:
         self._in_flight_commands = 0
         #: what the leader is asked for, by number: the leader and the proposal
         self._forwarded: dict[int, tuple[str, Proposal]] = {}
-        self._last_number = 0
+        # Not from 0: the leader may still answer what this voter's last process forwarded, under that one's numbers.
+        self._last_number = salt % _FIRST_NUMBERS
         #: results for the voters that forwarded to this one
         self._answers: dict[str, list[ForwardResult]] = {}
         self._clock_term = 0

@@ -123,7 +123,8 @@ class Voter:
         self.machine = open_machine(config.node_id, self.journal, snapshots)
         index = self.machine.index
         first = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
-        log_id = f"{rng.getrandbits(128):032x}"
+        salt = rng.getrandbits(128)
+        log_id = f"{salt:032x}"
         self.membership = Membership(config.node_id, first, self.journal, log_id, of_state(self.machine.state))
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
         self.compaction = Compaction(base=index)
@@ -149,7 +150,7 @@ class Voter:
         self.changes = membership_change.Changes()
 
         # Callers
-        self.proposals = Proposals(config.limits, config.timing, self.counters, links.send)
+        self.proposals = Proposals(config.limits, config.timing, self.counters, links.send, salt)
         self.reads = Reads(self.proposals, config.timing, clock)
 
         # Peers: who is connected, who is dialled (node id to host:port), and the commit index at which that was decided

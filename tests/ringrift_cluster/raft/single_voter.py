@@ -70,9 +70,10 @@ class Guarded:
         time: Time | None = None,
         limits: RaftLimits | None = None,
         join: bool = True,
+        seed: int = 7,
     ) -> None:
         self.time = time or Time()
-        self._rng = random.Random(7)
+        self._rng = random.Random(seed)
         pysyncobj_adapter.environment.clock, pysyncobj_adapter.environment.rng = self.time, self._rng
         self.disk = disk or Disk(node_id)
         self.sent: list[tuple[str, Message]] = []

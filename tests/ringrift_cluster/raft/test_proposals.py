@@ -252,6 +252,18 @@ class TestForwarding:
         voter.get("c", Forwarded([ForwardResult(number, 7, 1, [Done("x")])]))
         assert not answers
 
+    @pytest.mark.parametrize("refusal", ["", "not_leader", "busy"])
+    def test_an_answer_to_the_process_before_a_restart_is_ignored(self, tmp_path, refusal):
+        before = Guarded(tmp_path, seed=1)
+        earlier = self._forwarded(before, [])
+        voter, answers = Guarded(tmp_path, disk=before.disk, seed=2), []
+        number = self._forwarded(voter, answers)
+        voter.get("b", Forwarded([ForwardResult(earlier, 7, 1, [Done("of another")], refusal)]))
+        assert not answers
+        assert not voter.take(ForwardProposals)
+        voter.get("b", Forwarded([ForwardResult(number, 8, 1, [Done("its own")])]))
+        assert answers == [Proposed(8, 1, (Done("its own"),))]
+
     def test_the_leader_proposes_and_answers(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.lead()
