@@ -47,7 +47,7 @@ def rejection_problem(rejected: Rejected) -> Problem:
 def added_headers(call: Call, given: Iterable[Header]) -> list[Header]:
     """What every answer says besides: where in the log it stands, and who leads."""
     headers = [(b"connection", b"close")] if call.closes else []
-    if any(name == b"ringrift-index" for name, _ in given):
+    if b"ringrift-index" in dict(given):
         return headers  # the feed says itself where it stands
     status = call.services.replica.status()
     headers.append((b"ringrift-index", b"%d" % (status.applied if call.index is None else call.index)))

@@ -72,10 +72,14 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         if not players:
             raise Problem(Code.INVALID, f"board_type {board!r} needs num_players beside it to name a config")
         key = f"{board}_{players}p"
-    unclear = [one.name for one in item.inputs if bool(one.digest) == bool(one.work)]
-    if unclear:
-        raise Problem(Code.INVALID, f"the input {unclear[0]!r} names a digest or the work that makes it, one of them")
-    takes = tuple(Take(one.name, one.work, one.output) for one in item.inputs if one.work)
+    inputs, takes = [], []
+    for one in item.inputs:
+        if bool(one.digest) == bool(one.work):
+            raise Problem(Code.INVALID, f"the input {one.name!r} names a digest or the work that makes it, one of them")
+        if one.work:
+            takes.append(Take(one.name, one.work, one.output))
+        else:
+            inputs.append(Input(one.name, one.digest))
     command = AddWork(
         work=work_id,
         work_type=item.work_type,
@@ -83,7 +87,7 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         priority=item.priority,
         template=item.template,
         params=params,
-        inputs=tuple(Input(one.name, one.digest) for one in item.inputs if one.digest),
+        inputs=tuple(inputs),
         depends_on=tuple(dict.fromkeys(item.depends_on)),
         needs=item.needs,
         max_attempts=item.max_attempts,
@@ -172,12 +176,14 @@ class Notes:
         """Which parameters of an item its template does not name, whether its config has settings, and the like."""
         if self._state is None:
             return ""
-        known = self._state.work
-        missing = tuple(name for name in command.depends_on if name not in known and name not in self._added)
+        missing = self._missing(self._state, command) if command.depends_on else []
         about = command.work_type, command.template, command.config, (*command.params, *missing)
         if about not in self._said:
             self._said[about] = self._note(self._state, command, missing)
         return self._said[about]
+
+    def _missing(self, state: State, command: AddWork) -> list[str]:
+        return [name for name in command.depends_on if name not in state.work and name not in self._added]
 
     def _note(self, state: State, command: AddWork, missing: Sequence[str]) -> str:
         # At feature level 3 it would have been refused.

@@ -16,6 +16,7 @@ from contextlib import aclosing, nullcontext
 from dataclasses import dataclass
 from functools import reduce
 from inspect import cleandoc
+from itertools import chain
 from operator import or_
 from types import UnionType
 from typing import Annotated, Any, Union, cast, get_args, get_origin, get_type_hints
@@ -193,7 +194,7 @@ class ApiRoute(APIRoute):
     async def answer(self, call: Call, send: Send) -> None:
         """Raises Problem, and whatever the function raises."""
         scope, bound = call.scope, call.services.limits.header_bytes
-        if sum([len(k) + len(v) for k, v in scope["headers"]]) > bound:
+        if sum(map(len, chain(*scope["headers"]))) > bound:
             raise Problem("headers_too_large", f"the headers are over {bound} bytes together")
         if self.scope is not None:
             call.authorize(self.scope)

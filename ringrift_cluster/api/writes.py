@@ -58,8 +58,8 @@ async def propose(call: Call, commands: Sequence[Command]) -> list[Result]:
     OutcomeUnknown, since the call took effect in part.
     """
     encoded = [_authorize_and_encode(call, command) for command in commands]
-    refused = await too_early(call, [one.command for one in encoded])
-    allowed = [one for place, one in enumerate(encoded) if place not in refused]
+    refused = await too_early(call, (one.command for one in encoded))
+    allowed = [one for place, one in enumerate(encoded) if place not in refused] if refused else encoded
     results: list[Result] = []
     for batch in batches(allowed, len, _BATCH_COMMANDS, _BATCH_BYTES):
         results += await _commit(call, batch, len(results))

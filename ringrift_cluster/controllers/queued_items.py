@@ -82,16 +82,14 @@ def _without_worker(state: State, command: AddWork) -> str:
 
 def unknown_words(state: State, command: AddWork) -> list[str]:
     """What is probably misspelt in an item: a config without settings, a type that is nearly that of a stage."""
-    said = []
     configs = state.configs()
-    config = configs.get(command.config)
-    if command.config and configs and config is None:
-        known = known_names(command.config, configs)
-        said.append(f"the game config {command.config!r} has no settings{known}")
-    types = config.stages if config is not None else {}
-    if command.work_type not in types and similar(command.work_type, types):
-        said.append(f"no stage has the type {command.work_type!r}{known_names(command.work_type, types)}")
-    return said
+    if command.config in configs:
+        types = configs[command.config].stages
+        if command.work_type not in types and similar(command.work_type, types):
+            return [f"no stage has the type {command.work_type!r}{known_names(command.work_type, types)}"]
+    elif command.config and configs:
+        return [f"the game config {command.config!r} has no settings{known_names(command.config, configs)}"]
+    return []
 
 
 def inputs_of(command: AddWork) -> list[str]:
