@@ -47,7 +47,9 @@ class MemoryCluster:
         self.lose_answers = 0
         self.commands: list[Command] = []
         self.beats: list[Beat] = []
+        #: heartbeats and proposals that came while it was cut off
         self.refused = 0
+        self.refused_proposals = 0
         self._began = time.monotonic()
         self._changed = asyncio.Event()
 
@@ -121,6 +123,7 @@ class MemoryCluster:
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
         await asyncio.sleep(0)
         if self.cut:
+            self.refused_proposals += 1
             raise NoLeader("the test has cut the cluster off")
         decoded = [decode_command(command) for command in commands]
         results = self.apply(*decoded)

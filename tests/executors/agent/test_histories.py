@@ -81,8 +81,9 @@ async def trouble(one: Node, dice: random.Random) -> None:
     elif roll < 0.23:
         cluster.apply(CancelWork(f"w{dice.randrange(ITEMS)}", "a test"))
     elif roll < 0.25:
-        refused, cluster.cut = cluster.refused, True
-        await eventually(lambda: cluster.refused > refused)
+        # An agent that has just started sends no heartbeats: it asks to join.
+        refused, cluster.cut = cluster.refused + cluster.refused_proposals, True
+        await eventually(lambda: cluster.refused + cluster.refused_proposals > refused)
         cluster.cut = False
 
 
@@ -108,6 +109,7 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(tmp_path: 
             with suppress(TimeoutError):
                 async with asyncio.timeout(0.03):
                     await cluster.wait_for(cluster.machine.index + 1, 1.0)
+        await one.joined()  # by then it has adopted what the last crash left
         await eventually(lambda: not one.agent.runners)
         counted = sum(w.counts.get("games", 0) for w in cluster.state.work.values() if w.status is WorkStatus.COMPLETED)
         assert cluster.state.totals[""].games == counted
