@@ -25,7 +25,7 @@ JOBS ?= 2
 SCENARIO ?=
 SECONDS ?= 15
 SEED ?= 1
-FROM ?= 9b0c016
+FROM ?= 8facab5
 ARGS ?=
 EXAMPLES ?= 100
 # What needs neither torch nor a cluster of processes.

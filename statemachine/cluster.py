@@ -17,7 +17,7 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State, Txn
 
 #: The newest feature level that this release can apply.
-SUPPORTED_FEATURE_LEVEL = 3
+SUPPORTED_FEATURE_LEVEL = 4
 #: The cluster clock never moves further than this in one entry.
 MAX_STEP_MS = 2_000
 #: Nodes that one sentence names.

@@ -32,7 +32,7 @@ TYPES: dict[str, dict[str, Any]] = {
     },
 }
 #: how the release gets onto a machine: a wheel that every voter has
-WHEEL = Path("/opt/ringrift/ringrift_cluster-0.3.0-py3-none-any.whl")
+WHEEL = Path("/opt/ringrift/ringrift_cluster-0.4.0-py3-none-any.whl")
 #: SkyPilot's images have Python 3.10, so uv brings a newer one
 SETUP = f"""
 set -e
