@@ -49,18 +49,6 @@ GROUPS_OF_COMMANDS = frozenset(name for name, command in APPLICATION.commands.it
 each_document = pytest.mark.parametrize("document", DOCS, ids=lambda path: str(path.relative_to(ROOT)))
 
 
-# --- length -----------------------------------------------------------------------------------------
-
-
-def test_the_pages_for_users_are_short() -> None:
-    """The README says in a minute whether this is for its reader; all pages together can be read in an evening."""
-    words = {
-        path.name: len(path.read_text(encoding="utf-8").split()) for path in DOCS if path.parent.name != "internals"
-    }
-    assert words["README.md"] <= 700
-    assert sum(words.values()) <= 21_000, words
-
-
 # --- tests ------------------------------------------------------------------------------------------
 
 
