@@ -81,6 +81,7 @@ class StateDb:
             self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
             self._db.execute("pragma journal_mode=wal")
             self._db.execute("pragma synchronous=normal")
+            self._db.execute("pragma fullfsync=on")  # macOS: without it, a power failure can corrupt the file
             self._db.executescript(_TABLES)
             known = {row[1] for row in self._db.execute("pragma table_info(attempt)")}
             for name, kind in _LATER.items():

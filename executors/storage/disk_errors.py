@@ -96,10 +96,20 @@ def find_trouble(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskTrouble | No
             for _ in range(_SQLITE_FILES):
                 opened.callback(os.close, os.open(used, os.O_RDONLY | os.O_CLOEXEC))
             file = opened.enter_context(tempfile.TemporaryFile(dir=used))
-            os.posix_fallocate(file.fileno(), 0, free_bytes)
+            _allocate(file.fileno(), free_bytes)
         except OSError as error:
             return DiskTrouble(error.errno or 0, used, error.strerror or str(error))
     return None
+
+
+def _allocate(descriptor: int, size: int) -> None:
+    """Allocate disk space for an empty file. Raises OSError."""
+    if hasattr(os, "posix_fallocate"):
+        os.posix_fallocate(descriptor, 0, size)
+        return
+    # macOS has no posix_fallocate, and truncating would only make a sparse file.
+    while size > 0:
+        size -= os.write(descriptor, bytes(min(size, 1 << 20)))
 
 
 def trouble_behind(error: BaseException, path: Path) -> DiskTrouble | None:

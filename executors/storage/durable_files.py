@@ -2,16 +2,38 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import hashlib
 import os
 from pathlib import Path
+
+#: how file systems without F_FULLFSYNC (SMB shares, for example) reject the request
+_UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
+
+
+def sync_descriptor(descriptor: int) -> None:
+    """Flush an open file or directory to permanent storage. Use this instead of `os.fsync`. Raises OSError.
+
+    On macOS, fsync leaves the data in the drive's cache, where a power failure loses it; F_FULLFSYNC flushes the cache.
+    """
+    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
+    if full_sync is not None:
+        try:
+            fcntl.fcntl(descriptor, full_sync)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
 
 
 def sync_directory(path: Path) -> None:
     """Make new and renamed files in a directory durable. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
 
@@ -22,7 +44,7 @@ def write_atomically(path: Path, content: bytes) -> None:
     with beside.open("wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(file.fileno())
+        sync_descriptor(file.fileno())
     beside.replace(path)
 
 

@@ -28,7 +28,7 @@ from threading import Lock
 from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
-from executors.storage.durable_files import sync_directory
+from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.file_copies import link_or_copy
 from executors.threads import on_thread
 
@@ -230,7 +230,7 @@ class BlobStore:
     def add_verified(self, partial: Path, digest: str) -> None:
         """Flush a verified unfinished file and move it to its final name."""
         with partial.open("rb") as file:
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
         final = self.location(digest)
         partial.chmod(0o444)
         if not final.parent.is_dir():

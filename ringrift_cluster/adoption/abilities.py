@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import filecmp
-import os
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from executors.agent.trial import Trial, TrialError
+from executors.machine.cgroups import usable_cores
 from executors.types import Report
 from ringrift_cluster.adoption.loop_sizes import ProgramSpeed, choose
 from ringrift_cluster.adoption.project import Project, ProjectStage
@@ -75,7 +75,7 @@ class AbilityTrials:
 
     def find(self, baselines: Sequence[str]) -> Abilities:
         """What the programs can do; these baselines are tried."""
-        with ThreadPoolExecutor(2 if len(os.sched_getaffinity(0)) > 1 else 1) as pool:
+        with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
             playing, matches = pool.submit(self._playing), pool.submit(self._matches, baselines)
             found, more = playing.result(), matches.result()
         return replace(

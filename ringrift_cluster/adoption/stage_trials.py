@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import time
@@ -19,6 +18,7 @@ from executors.agent.shown_games import NotShown
 from executors.agent.trial import Trial, TrialError
 from executors.jobs.templates import ADAPTERS
 from executors.jobs.turns import BadMove, NoTurn
+from executors.machine.cgroups import usable_cores
 from executors.types import Progress, Report
 from ringrift_cluster.adoption.project import FILE, PLAY, SHOW, Project, ProjectStage
 from statemachine.program_templates import Template
@@ -124,7 +124,7 @@ def try_stages(
             yield (found := seen(stage))
             if found.problem:
                 break
-            if stage.name == "initial" and (cores or len(os.sched_getaffinity(0))) > 1:
+            if stage.name == "initial" and (cores or usable_cores()) > 1:
                 beside = pool.submit(seen, evaluation)
         if "initial" in made and not interrupted():
             yield beside.result() if beside else seen(evaluation)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 from msgspec import Struct
 
 from executors.storage.disk_errors import trouble_with
-from executors.storage.durable_files import sync_directory
+from executors.storage.durable_files import sync_descriptor, sync_directory
 from ringrift_cluster.cli.command import Argument, Option
 from ringrift_cluster.cli.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, fail, why_unusable
 from ringrift_cluster.cli.output import emit, size
@@ -74,7 +74,7 @@ def _fetch(chunks: Iterator[bytes], draft: Path) -> Header:
         for chunk in chunks:
             out.write(chunk)
         out.flush()
-        os.fsync(out.fileno())
+        sync_descriptor(out.fileno())
     try:
         with draft.open("rb") as source:
             return read(source)[0]

@@ -20,6 +20,7 @@ import httpx
 import msgspec
 
 from executors.backoff import Backoff
+from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.api.authorizer import proof
 from ringrift_cluster.client.errors import problem_of
 from ringrift_cluster.config.members import OWN_TOKEN_FILE as FILE
@@ -237,5 +238,5 @@ def _read_or_create(path: Path) -> str:
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
         file.write(f"{secret}\n")
         file.flush()
-        os.fsync(file.fileno())
+        sync_descriptor(file.fileno())
     return secret

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from executors.storage.disk_errors import is_damage, trouble_with
+from executors.storage.durable_files import sync_descriptor
 from ringrift_cluster.raft.errors import REPAIR, DiskFailed, JournalDamaged, JournalUnused, RaftError
 from ringrift_cluster.raft.log import SCHEMA, Batch, StoredLog
 from ringrift_cluster.raft.messages import LogEntry
@@ -210,7 +211,7 @@ class SqliteStore:
         with path.open("ab") as file:
             file.write(bytes(max(LOG_BYTES - file.tell(), 0)))
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
 
     def _give_up(self, undone: str, error: sqlite3.Error | OSError) -> NoReturn:
         """Raise JournalDamaged where SQLite has found the file wrong, else DiskFailed."""
@@ -236,6 +237,7 @@ class SqliteStore:
         run = self._db.execute
         if not read_only:
             run("PRAGMA synchronous=FULL")
+            run("PRAGMA fullfsync=ON")  # macOS: also flush the drive's cache, at commits and at checkpoints
             # A write-ahead log that is written over again is synced twice as fast as one that still grows.
             run(f"PRAGMA wal_autocheckpoint={LOG_PAGES}")
             run("PRAGMA cache_size=-8192")

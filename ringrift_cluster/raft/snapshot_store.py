@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import io
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.storage.durable_files import sync_directory
+from executors.storage.durable_files import sync_descriptor, sync_directory
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import FrozenState, Header, read, write
 
@@ -34,7 +33,7 @@ class _SyncedWriter(io.BufferedWriter):
 
     def sync(self) -> None:
         self.flush()
-        os.fsync(self.fileno())
+        sync_descriptor(self.fileno())
         self._unsynced = 0
 
 

@@ -5,14 +5,13 @@ A transfer goes on after a lost connection.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from executors.storage.disk_errors import trouble_with
-from executors.storage.durable_files import sha256_of
+from executors.storage.durable_files import sha256_of, sync_descriptor
 from ringrift_cluster.raft import pysyncobj_guard, snapshots
 from ringrift_cluster.raft.errors import DiskFailed, Diverged, JournalDamaged
 from ringrift_cluster.raft.messages import FetchPart, Message, OfferSnapshot, SnapshotPart
@@ -118,7 +117,7 @@ def verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
             return None
         found = load(file.path)
         with file.path.open("rb") as stored:
-            os.fsync(stored.fileno())
+            sync_descriptor(stored.fileno())
     except JournalDamaged:
         return None
     except OSError as error:
