@@ -3,7 +3,7 @@
 python -m tests.bench [PART ...]
 parts of a results: etcd propose cluster postgres failover feed heartbeats
 by name only, each with a table of its own: state_machine api_requests executor selfplay million transfers dashboard
-growth placing answers
+growth aged_state placing answers
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ ALONE = (
     "transfers",
     "dashboard",
     "growth",
+    "aged_state",
     "placing",
     "answers",
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from itertools import combinations, cycle, islice
 from typing import Any
 
@@ -51,6 +52,8 @@ class Size(Struct, frozen=True):
     waiting: int = 20_000
     #: the share of the GPUs that have a job
     busy: float = 0.5
+    #: files of games in each config
+    files: int = 100
 
     def times(self, factor: int) -> Size:
         """Ten times all of it, say; each node and each config as large as before."""
@@ -68,6 +71,13 @@ def grown(size: Size) -> StateMachine:
     """A state machine with so many rows."""
     machine = StateMachine()
     machine.state.load(_Rows(size, _settled(size)).tables())
+    return machine
+
+
+def aged(size: Size) -> StateMachine:
+    """Build a state machine whose matches follow the line of champions, as in a pipeline that has run for months."""
+    machine = StateMachine()
+    machine.state.load(_AgedRows(size, _settled(size)).tables())
     return machine
 
 
@@ -148,7 +158,7 @@ class _Rows:
             metrics = {"validation_value_loss": "0.5", "constant_value_loss": "0.7"}
             done = Work(spec, WorkStatus.COMPLETED, self.next(), at_ms, at_ms, finished_at_ms=at_ms, metrics=metrics)
             self._add("work", done)
-        for n in range(100):
+        for n in range(self.size.files):
             digest = digest_of(f"games {key} {n}")
             holders = (f"node-{n % self.size.nodes}",)
             file = Artifact(digest, 80_000, "games", key, self.next(), NOW_MS - HOUR_MS, {"games": 50}, holders)
@@ -175,8 +185,7 @@ class _Rows:
         """As many matches in each config, between all pairs of its models and two baselines in turn."""
         sums: dict[str, PairStanding] = {}
         for number, key in enumerate(self.keys):
-            players = ["heuristic", "random", *(f"{digest}@{HARNESS}" for digest in self.shelves[key])]
-            pairs = cycle(combinations(sorted(players), 2))
+            pairs = cycle(self._pairs([f"{digest}@{HARNESS}" for digest in self.shelves[key]]))
             for n, (a, b) in enumerate(islice(pairs, len(range(number, self.size.matches, self.size.configs)))):
                 won = 10 + (n * 7) % 21
                 tally = Tally(seats_a=1, seats_b=1, wins_a=won, wins_b=40 - won, draws=0)
@@ -186,6 +195,9 @@ class _Rows:
                 pair = pair_key(key, a, b)
                 sums[pair] = added(sums.get(pair) or PairStanding(key, a, b), result, 1)
         self.made["standings"] = list(sums.values())
+
+    def _pairs(self, models: list[str]) -> Iterable[tuple[str, str]]:
+        return combinations(sorted(["heuristic", "random", *models]), 2)
 
     def _champion(self, key: str) -> str:
         shelf = self.shelves[key]
@@ -235,3 +247,12 @@ class _Rows:
                 started_at_ms=at_ms,
             )
             self._add("jobs", row)
+
+
+class _AgedRows(_Rows):
+    def _pairs(self, models: list[str]) -> Iterable[tuple[str, str]]:
+        """Pair each model with the champion of its time, and each champion with the baselines and an earlier one."""
+        for number, model in enumerate(models[1:-1], 1):
+            yield model, models[(number - 1) // 4 * 4]
+            if number % 4 == 0:
+                yield from ((model, other) for other in ("heuristic", "random", models[max(number - 12, 0)]))

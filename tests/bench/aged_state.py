@@ -1,0 +1,81 @@
+"""How long each controller holds the consensus thread after months of training.
+
+    python -m tests.bench aged_state [--models 6000] [--files 30000]
+
+The state has one config with `target_elo`, 8 GPUs, and the given numbers of models and game files. A match is recorded
+before every pass, so that no pass can use a cached result. Times are CPU time, over 5 passes.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import statistics
+import time
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.runner import POLICIES
+from ringrift_cluster.monitoring.alarms import all_alarms
+from statemachine import setting_texts
+from statemachine.commands import Command, encode_command
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.matches import RecordMatch
+from statemachine.entries import encode_entry
+from statemachine.errors import Done
+from statemachine.machine import StateMachine
+from statemachine.state import State
+from statemachine.types import MatchResult, Tally
+from tests.bench.results import machine as hardware
+from tests.support.grown import HARNESS, Size, aged, names
+
+PASSES = 5
+
+
+def aged_state(models: int = 6_000, files: int = 30_000) -> StateMachine:
+    """Build the state, with a `target_elo` that the champion has not reached."""
+    size = Size(nodes=2, gpus=4, configs=1, models=models, matches=12 * models, waiting=20, files=files)
+    machine = aged(size)
+    (key,) = names(size)
+    config = replace(machine.state.configs()[key], target_elo=4_000)
+    _apply(machine, ChangeSetting(f"config/{key}", setting_texts.encode(config)))
+    return machine
+
+
+def _apply(machine: StateMachine, command: Command) -> None:
+    (result,) = machine.apply(machine.index + 1, 1, encode_entry(1, 0, [encode_command(command)]))
+    assert isinstance(result, Done), result
+
+
+def pass_times_ms(machine: StateMachine, controller: Callable[[State], object]) -> list[float]:
+    """Time the passes of one controller, without applying its commands."""
+    ((key, champion),) = machine.state.index.champions.items()
+    result = MatchResult(f"{champion}@{HARNESS}", "random", (Tally(1, 1, 3, 1, 0),))
+    times = []
+    for _ in range(PASSES):
+        _apply(machine, RecordMatch(f"match-{machine.index}", key, result))
+        start = time.process_time()
+        controller(machine.state)
+        times.append(1_000 * (time.process_time() - start))
+    return times
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--models", type=int, default=6_000)
+    parser.add_argument("--files", type=int, default=30_000)
+    options = parser.parse_args()
+    print(hardware())
+    machine = aged_state(options.models, options.files)
+    # A node freezes its loaded state too, so that full collections do not scan it.
+    gc.freeze()
+    controllers = {name: controller for name, (controller, _) in POLICIES.items()}
+    print("| controller | median, ms | maximum, ms |\n|---|---|---|")
+    for name, controller in {**controllers, "alerts": all_alarms}.items():
+        times = pass_times_ms(machine, controller)
+        print(f"| {name} | {statistics.median(times):.1f} | {max(times):.1f} |")
+
+
+if __name__ == "__main__":
+    main()
