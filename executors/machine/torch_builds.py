@@ -1,0 +1,176 @@
+"""Chooses the build of torch that matches a machine's NVIDIA driver and GPUs.
+
+This module uses only the standard library, because it runs before any package is installed.
+"""
+
+from __future__ import annotations
+
+import platform
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+#: The release that `CUDA_BUILDS` describes. It equals the pin in constraints.txt.
+TORCH_VERSION = "2.13.0"
+INDEX_ROOT = "https://download.pytorch.org/whl"
+#: The oldest Linux driver for each major CUDA version. It also runs programs built for a later minor version.
+MINIMUM_DRIVER = {12: 525, 13: 580}
+NVIDIA_SMI_TIMEOUT_S = 60
+
+#: A compute capability, such as (8, 6).
+Capability = tuple[int, int]
+
+
+class NoTorchBuildError(Exception):
+    """No build of torch can use all GPUs with this driver. The message includes the fix."""
+
+
+class DriverQueryError(Exception):
+    """`nvidia-smi` is installed but does not report the GPUs."""
+
+
+@dataclass(frozen=True)
+class TorchBuild:
+    """One of the builds in which a release of torch is published."""
+
+    #: The local version label and the last part of the index URL, such as `cu126`.
+    name: str
+    #: 0 for the CPU build.
+    cuda_major: int
+    #: The compute capabilities that the build has kernels for, by processor architecture.
+    kernels: Mapping[str, tuple[Capability, ...]]
+    #: Whether the build includes PTX, which the driver compiles for GPUs newer than all its kernels.
+    has_ptx: bool = False
+    #: Whether PyPI's `torch` for Linux is this build.
+    is_on_pypi: bool = False
+
+    @property
+    def index_url(self) -> str:
+        return f"{INDEX_ROOT}/{self.name}"
+
+    @property
+    def requirement(self) -> str:
+        """Return a requirement that no other build satisfies, so that pip replaces an installed one."""
+        return f"torch=={TORCH_VERSION}+{self.name}"
+
+    def install_command(self, python: str = sys.executable) -> str:
+        """Return the shell command that installs this build for an interpreter."""
+        return shlex.join([python, "-m", "pip", "install", self.requirement, "--index-url", self.index_url])
+
+    def supports(self, capability: Capability, architecture: str) -> bool:
+        """Return whether the build runs on a GPU. A kernel also runs on later minor versions of its capability."""
+        kernels = self.kernels.get(architecture, ())
+        if self.has_ptx and kernels and capability > max(kernels):
+            return True
+        return any(major == capability[0] and minor <= capability[1] for major, minor in kernels)
+
+
+CPU_BUILD = TorchBuild("cpu", 0, {})
+#: In order of preference. The source is the CUDA support matrix in PyTorch's RELEASE.md.
+CUDA_BUILDS = (
+    TorchBuild(
+        "cu130",
+        13,
+        {
+            "x86_64": ((7, 5), (8, 0), (8, 6), (9, 0), (10, 0), (12, 0)),
+            "aarch64": ((8, 0), (9, 0), (10, 0), (11, 0), (12, 0)),
+        },
+        has_ptx=True,
+        is_on_pypi=True,
+    ),
+    TorchBuild(
+        "cu126",
+        12,
+        {"x86_64": ((5, 0), (6, 0), (7, 0), (7, 5), (8, 0), (8, 6), (9, 0)), "aarch64": ((8, 0), (9, 0))},
+    ),
+)
+
+
+def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), architecture: str = "") -> TorchBuild:
+    """Return the preferred build for a driver and its GPUs. Raises NoTorchBuildError.
+
+    `driver_cuda` is the CUDA version that the driver supports, such as "12.8"; empty means that there is no driver.
+    Without `capabilities` only the driver is considered. `architecture` defaults to that of this machine.
+    """
+    if not driver_cuda:
+        return CPU_BUILD
+    architecture = architecture or platform.machine()
+    gpus = sorted(set(capabilities))
+    candidates = [
+        build
+        for build in CUDA_BUILDS
+        if architecture in build.kernels and all(build.supports(gpu, architecture) for gpu in gpus)
+    ]
+    if not candidates:
+        listed = " and ".join(f"{major}.{minor}" for major, minor in gpus) or "unknown"
+        raise NoTorchBuildError(
+            f"no build of torch {TORCH_VERSION} for {architecture} supports GPUs of compute capability {listed}; "
+            "set CUDA_VISIBLE_DEVICES to GPUs that one build supports, or to an empty value to use only the CPU"
+        )
+    driver_major = int(driver_cuda.partition(".")[0])
+    for build in candidates:
+        if build.cuda_major <= driver_major:
+            return build
+    needed = min(build.cuda_major for build in candidates)
+    raise NoTorchBuildError(
+        f"the NVIDIA driver supports CUDA {driver_cuda}, but torch {TORCH_VERSION} needs CUDA {needed} for these GPUs; "
+        f"upgrade the driver to version {MINIMUM_DRIVER[needed]} or later"
+    )
+
+
+def advice(driver_cuda: str, capabilities: Iterable[Capability] = (), python: str = sys.executable) -> str:
+    """Return what to do when the torch of an interpreter cannot use this machine's GPUs."""
+    try:
+        return f"run `{choose_build(driver_cuda, capabilities).install_command(python)}`"
+    except NoTorchBuildError as error:
+        return str(error)
+
+
+def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capability]]:
+    """Ask `nvidia-smi` for the arguments of `choose_build`. Raises DriverQueryError.
+
+    `visible_devices` has the format of CUDA_VISIBLE_DEVICES. The CUDA version is only the major one, and is empty if
+    there is no driver or no visible GPU.
+    """
+    if visible_devices is not None and visible_devices.strip() in ("", "-1"):
+        return "", []
+    try:
+        try:
+            rows = _query_gpus("index,uuid,driver_version,compute_cap")
+        except DriverQueryError:
+            # Old drivers do not know the field compute_cap.
+            rows = _query_gpus("index,uuid,driver_version")
+    except FileNotFoundError:
+        return "", []
+    names = [name.strip() for name in (visible_devices or "").split(",") if name.strip()]
+    # A MIG instance is not listed under its own name, so then all GPUs count.
+    rows = [row for row in rows if any(name == row[0] or row[1].startswith(name) for name in names)] or rows
+    driver = int(rows[0][2].partition(".")[0])
+    cuda_major = max((cuda for cuda, minimum in MINIMUM_DRIVER.items() if driver >= minimum), default=11)
+    matches = (re.fullmatch(r"(\d+)\.(\d+)", row[-1]) for row in rows if len(row) > 3)
+    return str(cuda_major), [(int(match[1]), int(match[2])) for match in matches if match]
+
+
+def _query_gpus(fields: str) -> list[list[str]]:
+    """Return the fields of each GPU. Raises FileNotFoundError without `nvidia-smi`, and DriverQueryError."""
+    command = ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader"]
+    try:
+        result = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=NVIDIA_SMI_TIMEOUT_S,
+            check=False,
+        )
+    except (subprocess.TimeoutExpired, PermissionError) as error:
+        raise DriverQueryError(f"nvidia-smi failed: {error}") from error
+    lines = [line for line in result.stdout.splitlines() if re.match(r"\d+, [^,]+, \d+\.", line)]
+    if not lines:
+        output = (result.stdout + result.stderr).strip().partition("\n")[0]
+        raise DriverQueryError(f"nvidia-smi lists no GPU (exit code {result.returncode}): {output}")
+    return [[field.strip() for field in line.split(",")] for line in lines]

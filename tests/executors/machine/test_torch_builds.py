@@ -1,0 +1,83 @@
+"""The choice of a torch build, with simulated drivers."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import pytest
+
+from executors.machine import torch_builds
+from executors.machine.torch_builds import DriverQueryError, NoTorchBuildError, choose_build, query_driver
+from tests.support.nvidia_smi import simulate_nvidia_smi
+
+
+@pytest.mark.parametrize(
+    ("cuda", "capabilities", "architecture", "build"),
+    [
+        ("", [], "x86_64", "cpu"),
+        ("13.0", [(8, 9)], "x86_64", "cu130"),
+        ("13.2", [(12, 0), (7, 5)], "x86_64", "cu130"),
+        ("14.0", [(13, 0)], "x86_64", "cu130"),
+        ("12.8", [(8, 9)], "x86_64", "cu126"),
+        ("12.0", [], "x86_64", "cu126"),
+        ("13.0", [(7, 0)], "x86_64", "cu126"),
+        ("13.0", [(6, 1), (8, 6)], "x86_64", "cu126"),
+        ("12.4", [(9, 0)], "aarch64", "cu126"),
+        ("13.0", [(9, 0)], "aarch64", "cu130"),
+    ],
+)
+def test_the_build_matches_driver_and_gpus(cuda, capabilities, architecture, build):
+    assert choose_build(cuda, capabilities, architecture).name == build
+
+
+@pytest.mark.parametrize(
+    ("cuda", "capabilities", "architecture", "fix"),
+    [
+        ("11.8", [(8, 0)], "x86_64", "525"),
+        ("12.8", [(12, 0)], "x86_64", "580"),
+        ("13.0", [(6, 1), (12, 0)], "x86_64", "CUDA_VISIBLE_DEVICES"),
+        ("11.4", [(3, 7)], "x86_64", "CUDA_VISIBLE_DEVICES"),
+        ("13.0", [(7, 5)], "aarch64", "CUDA_VISIBLE_DEVICES"),
+        ("12.4", [], "ppc64le", "CUDA_VISIBLE_DEVICES"),
+    ],
+)
+def test_a_machine_without_a_build_is_told_the_fix(cuda, capabilities, architecture, fix):
+    with pytest.raises(NoTorchBuildError, match=fix):
+        choose_build(cuda, capabilities, architecture)
+
+
+def test_the_table_describes_the_pinned_release():
+    pins = (Path(__file__).parents[3] / "constraints.txt").read_text().splitlines()
+    assert f"torch=={torch_builds.TORCH_VERSION}" in pins
+
+
+def test_the_install_command_names_interpreter_build_and_index():
+    words = shlex.split(choose_build("12.8", architecture="x86_64").install_command("/my env/python"))
+    assert words[0] == "/my env/python"
+    assert words[-3].endswith("+cu126")
+    assert words[-1].endswith("/cu126")
+
+
+@pytest.mark.parametrize(
+    ("driver", "visible", "expected"),
+    [
+        ("580.65.06", None, ("13", [(6, 1), (12, 0)])),
+        ("570.148.08", "1", ("12", [(12, 0)])),
+        ("525.60.13", "GPU-0a", ("12", [(6, 1)])),
+        ("580.65.06", "MIG-1234", ("13", [(6, 1), (12, 0)])),
+        ("580.65.06", "", ("", [])),
+        ("470.256.02", None, ("11", [])),
+    ],
+)
+def test_the_driver_is_read_from_nvidia_smi(tmp_path, monkeypatch, driver, visible, expected):
+    monkeypatch.setenv("PATH", str(simulate_nvidia_smi(tmp_path, driver, "6.1", "12.0")))
+    assert query_driver(visible) == expected
+
+
+def test_a_missing_driver_differs_from_a_broken_one(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert query_driver() == ("", [])
+    simulate_nvidia_smi(tmp_path, "580.65.06")
+    with pytest.raises(DriverQueryError):
+        query_driver()
