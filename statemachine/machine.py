@@ -53,7 +53,14 @@ from statemachine.commands.jobs import (
     StopJob,
 )
 from statemachine.commands.matches import RecordMatch, VoidMatch, VoidNodeMatches
-from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel, RollbackModel
+from statemachine.commands.models import (
+    KeepModel,
+    PromoteModel,
+    RecordRating,
+    RefuseModel,
+    ReproduceModel,
+    RollbackModel,
+)
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -115,6 +122,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     RefuseModel: models.refuse,
     PromoteModel: models.promote,
     RollbackModel: models.rollback,
+    RecordRating: models.record_rating,
     KeepModel: reproductions.keep,
     ReproduceModel: reproductions.reproduce,
     ChangeSetting: cluster.change_setting,

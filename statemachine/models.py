@@ -17,7 +17,7 @@ from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from statemachine.commands.matches import RecordMatch
-from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
+from statemachine.commands.models import PromoteModel, RecordRating, RefuseModel, RollbackModel
 from statemachine.errors import Code, Refused
 from statemachine.matches.tallies import added, games_of, score_of
 from statemachine.schema.artifacts import HEURISTIC, Artifact
@@ -270,6 +270,16 @@ def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
     return {"model": cmd.model, "previous": champion}
+
+
+def record_rating(txn: Txn, cmd: RecordRating) -> bool:
+    """Store the rating of a champion, unless another model became champion during the fit."""
+    if txn.state.index.champions.get(cmd.config) != cmd.model:
+        raise Refused(
+            Code.CONFLICT, f"model {cmd.model[:12]} is not the champion of {cmd.config}; fit the ratings again"
+        )
+    txn.totals.put(cmd.config, replace(totals_of(txn, cmd.config), champion_elo=UNSET if cmd.elo is None else cmd.elo))
+    return True
 
 
 def refuse(txn: Txn, cmd: RefuseModel) -> bool:

@@ -16,7 +16,7 @@ from urllib.parse import quote
 import httpx
 
 from ringrift_cluster.connections.probe import node_answers
-from ringrift_cluster.controllers import suspect_probes
+from ringrift_cluster.controllers import suspect_probes, target_elo
 from ringrift_cluster.controllers.audits import repeat_evaluations
 from ringrift_cluster.controllers.branches import end_branches
 from ringrift_cluster.controllers.champion_watch import watch_champions
@@ -103,7 +103,7 @@ class Controllers:
         self._policies = policies
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
-        self.reports = {name: TaskReport(name) for name in (*policies, "liveness")}
+        self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
         self.commands = 0
         self.refusals: dict[str, int] = {}
 
@@ -117,6 +117,7 @@ class Controllers:
             for name, (policy, every_s) in self._policies.items():
                 group.create_task(self._supervised(name, partial(self._loop, name, policy, every_s)))
             group.create_task(self._supervised("liveness", self._liveness))
+            group.create_task(self._supervised("target_elo", self._record_ratings))
 
     async def _supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
         await supervise(self.reports[name], run, clock=self._monotonic_s, wall_s=self._wall_s)
@@ -205,6 +206,30 @@ class Controllers:
                     result.detail,
                 )
         return proposed.index, codes
+
+    async def _record_ratings(self) -> None:
+        """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
+        report = self.reports["target_elo"]
+        fitted: list[target_elo.FitInput] = []
+        while True:
+            await asyncio.sleep(IDLE_S * 4)
+            if not self._leads():
+                report.rests()
+                continue
+            start_s = self._monotonic_s()
+            try:
+                inputs = (await self._replica.read(target_elo.fit_inputs)).value
+                commands = await asyncio.to_thread(target_elo.fit_ratings, inputs) if inputs != fitted else []
+                duration_s = self._monotonic_s() - start_s
+                for batch in self._batches("target_elo", commands):
+                    await self._propose("target_elo", batch)
+            except ReplicaError as error:
+                report.went_badly(error)
+                continue
+            fitted = inputs
+            report.went_well(self._wall_s())
+            # The fit shares the interpreter lock with consensus, so it gets no more time than any other controller.
+            await asyncio.sleep(REST * duration_s)
 
     async def _liveness(self) -> None:
         report = self.reports["liveness"]

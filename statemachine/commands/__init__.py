@@ -28,7 +28,7 @@ from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.commands.models import KeepModel, RefuseModel, ReproduceModel
+from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
@@ -75,6 +75,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     **dict.fromkeys((KeepModel, ReproduceModel), 3),
     AddGames: 3,
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
+    RecordRating: 4,
 }
 
 

@@ -36,6 +36,14 @@ class RollbackModel(Base, frozen=True, tag="model.rollback"):
     reason: Short
 
 
+class RecordRating(Base, frozen=True, tag="model.rating"):
+    """Record the rating of a config's champion; null if no games connect the champion to a baseline."""
+
+    config: Id
+    model: Digest
+    elo: Annotated[int, Meta(ge=-(10**9), le=10**9)] | None
+
+
 class KeepModel(Base, frozen=True, tag="model.keep"):
     """Keep a model and what making it again needs, whatever retention says; or no longer."""
 

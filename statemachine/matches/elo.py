@@ -19,7 +19,7 @@ from functools import lru_cache
 from heapq import heapify, heappop, heappush
 from itertools import combinations
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from statemachine.matches.tallies import ConfigResults, added, games_of, score_of
@@ -44,6 +44,8 @@ MAX_STEPS = 200
 CLOSE = 1e-9
 #: a Newton step is cut to this many units of log strength, about 500 Elo
 STEP_LIMIT = 3.0
+#: From this feature level on, the leader fits ratings in a worker thread and records the result in the state.
+RECORDED_RATING_LEVEL = 4
 
 
 def table_of(state: State, config: str) -> ConfigResults:
@@ -137,21 +139,34 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
 
 
 def target_reached(state: State, key: str) -> str:
-    """Why a config needs no more selfplay, in a sentence; empty while its champion is below the target or unrated."""
+    """Explain why a config needs no more self-play; return "" while its champion is unrated or below the target."""
     config, champion = state.config(key), state.index.champions.get(key, "")
     if config is None or not config.target_elo or not champion:
         return ""
-    table = table_of(state, key)
-    elo = _elo_of(champion, tuple(impartial(row, table.promoting) for row in table.standings))
-    reached = elo >= config.target_elo
-    return f"its champion is rated {elo:.0f}, and `target_elo` is {config.target_elo}" if reached else ""
+    if state.cluster.feature_level >= RECORDED_RATING_LEVEL:
+        elo = recorded_rating(state, key)
+    else:
+        table = table_of(state, key)
+        elo = _cached_rating(champion, tuple(impartial(row, table.promoting) for row in table.standings))
+    reached = elo is not None and elo >= config.target_elo
+    return f"its champion is rated {elo}, and `target_elo` is {config.target_elo}" if reached else ""
+
+
+def recorded_rating(state: State, key: str) -> int | None:
+    """Return the champion's rating as the leader last recorded it."""
+    totals = state.totals.get(key)
+    return None if totals is None or totals.champion_elo is UNSET else totals.champion_elo
+
+
+def anchored_rating(model: str, table: ConfigResults) -> int | None:
+    """Fit all ratings and return the model's; None if no games connect the model to a baseline."""
+    ranked = models_among(rankings(replace(table, config="")))
+    return next((round(row.elo) for row in ranked if row.model == model and row.anchored), None)
 
 
 @lru_cache(256)
-def _elo_of(model: str, standings: tuple[PairStanding, ...]) -> float:
-    """The rating of a model as it plays most; minus infinity before games tie it to a baseline."""
-    ranked = models_among(rankings(ConfigResults("", standings, {})))
-    return next((row.elo for row in ranked if row.model == model and row.anchored), -math.inf)
+def _cached_rating(model: str, standings: tuple[PairStanding, ...]) -> int | None:
+    return anchored_rating(model, ConfigResults("", standings, {}))
 
 
 def rate(

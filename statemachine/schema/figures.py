@@ -34,6 +34,8 @@ class Totals(Struct, frozen=True, gc=False):
     spent: Annotated[Spent | UnsetType, Since(3)] = UNSET
     #: of a branch: the games that its parent had learnt from at its start
     games_before: Annotated[int | UnsetType, Since(3)] = UNSET
+    #: the champion's rating at the leader's last fit; recorded only for configs that have a `target_elo`
+    champion_elo: Annotated[int | UnsetType, Since(4)] = UNSET
 
     @property
     def new_games(self) -> int:

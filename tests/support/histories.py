@@ -49,7 +49,14 @@ from statemachine.commands.jobs import (
     StopJob,
 )
 from statemachine.commands.matches import RecordMatch, VoidMatch, VoidNodeMatches
-from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel, RollbackModel
+from statemachine.commands.models import (
+    KeepModel,
+    PromoteModel,
+    RecordRating,
+    RefuseModel,
+    ReproduceModel,
+    RollbackModel,
+)
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, Round, StartPopulation
@@ -110,6 +117,8 @@ def history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Lo
             if level > 2:
                 makers = (_origins, _branches, _populations)
                 commands += [c for maker in makers for c in maker(machine.state, door)]
+            if level > 3:
+                commands += [c for maker in _LEVEL_4_MAKERS for c in maker(machine.state, door)]
         entry = encode_entry(term, elapsed, [encode_command(c) for c in commands])
         machine.apply(index, term, entry)
         log.append((index, term, entry))
@@ -434,8 +443,16 @@ def _tokens(state: State, rng: random.Random) -> Iterator[Command]:
 _MAKERS = {
     _beats: 10, _join: 2, _operate: 1, _add: 14, _bind: 16, _work_on: 24, _files: 2, _judge: 3, _matches: 2, _again: 2,
 }  # fmt: skip
+
+
 #: of commands and settings that came with level 2
+def _ratings(state: State, rng: random.Random) -> Iterator[Command]:
+    config = rng.choice(CONFIGS)
+    yield RecordRating(config, state.index.champions.get(config, digest_of("nothing")), rng.choice((None, 300, 900)))
+
+
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
+_LEVEL_4_MAKERS = (_ratings,)
 
 
 def digests(machine: StateMachine) -> dict[str, str | int]:

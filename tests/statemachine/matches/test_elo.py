@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidMatch
-from statemachine.commands.models import PromoteModel
+from statemachine.commands.models import PromoteModel, RecordRating
+from statemachine.errors import Code
 from statemachine.matches import elo
 from statemachine.matches.elo import (
     PINNED,
@@ -447,3 +448,15 @@ def test_weights_of_a_heuristic_are_rated_and_are_no_model():
         ("heuristic", "", "baseline"),
     ]
     assert models_among(ranks) == []
+
+
+def test_from_level_4_the_target_is_compared_with_the_recorded_rating():
+    cluster = given(RaiseFeatureLevel(4), template(), game_config(), *trained("m"), *trained("n"))
+    cluster.do(setting(f"config/{CONFIG}", replace(cluster.state.configs()[CONFIG], target_elo=600)))
+    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
+    assert not target_reached(cluster.state, CONFIG)
+    for rating, reached in ((599, False), (600, True), (None, False)):
+        cluster.do(RecordRating(CONFIG, digest_of("m"), rating))
+        assert bool(target_reached(cluster.restored().state, CONFIG)) is reached
+    cluster.refuses(RecordRating(CONFIG, digest_of("n"), 900), Code.CONFLICT)

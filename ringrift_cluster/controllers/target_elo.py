@@ -1,0 +1,44 @@
+"""Records the champion's rating of each config that has a `target_elo`.
+
+A fit of thousands of models takes longer than the election timeout, so it must not run on the consensus thread. The
+controller therefore has two steps: `fit_inputs` reads the state, and `fit_ratings` runs in a worker thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from statemachine.commands import Command
+from statemachine.commands.models import RecordRating
+from statemachine.matches.elo import RECORDED_RATING_LEVEL, anchored_rating, recorded_rating, table_of
+from statemachine.matches.tallies import ConfigResults
+from statemachine.state import State
+
+
+class FitInput(NamedTuple):
+    """An immutable copy of the state that one fit needs."""
+
+    champion: str
+    results: ConfigResults
+    recorded_elo: int | None
+
+
+def fit_inputs(state: State) -> list[FitInput]:
+    """Collect the match results of every config that has a target and a champion."""
+    if state.cluster.feature_level < RECORDED_RATING_LEVEL:
+        return []
+    return [
+        FitInput(champion, table_of(state, key), recorded_rating(state, key))
+        for key, config in state.configs().items()
+        if config.target_elo and (champion := state.index.champions.get(key))
+    ]
+
+
+def fit_ratings(inputs: Iterable[FitInput]) -> list[Command]:
+    """Fit the ratings, and return a command for each champion whose rating has changed."""
+    return [
+        RecordRating(results.config, champion, elo)
+        for champion, results, recorded_elo in inputs
+        if (elo := anchored_rating(champion, results)) != recorded_elo
+    ]
