@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from statemachine import branch_settings, cluster, models, project_versions, setting_texts, work
+from statemachine import branch_settings, cluster, models, project_versions, queries, setting_texts, work
 from statemachine.commands.branches import (
     BranchSpec,
     EndBranch,
@@ -36,6 +36,8 @@ from statemachine.types import Evidence
 
 #: how a branch ends by itself or by a person
 ENDS = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
+#: From this feature level on, take-overs check that their files still exist and can be undone in sequence.
+CHECKED_LEVEL = 4
 
 
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
@@ -128,6 +130,13 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
     key, parent = row.branch, row.spec.parent
     if row.status is BranchStatus.TAKEN_OVER:
         return {"branch": key, "repeat": True}
+    version = row.spec.version
+    if txn.cluster.feature_level >= CHECKED_LEVEL and version and not project_versions.is_listed(txn.state, version):
+        raise Refused(
+            Code.CONFLICT,
+            f"cannot take over branch {key}: its code version {version[:12]} is no longer listed; upload the same "
+            "files again with `ringrift-node workload update`",
+        )
     champion, before = (txn.state.index.champions.get(one, "") for one in (key, parent))
     if row.status is BranchStatus.RUNNING:
         _close(txn, row, f"{parent} goes on with it")
@@ -179,23 +188,48 @@ def take_back(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
     taken, parent = row.taken_over, row.spec.parent
     if taken is None:
         raise Refused(Code.ILLEGAL_TRANSITION, f"{parent} did not take over branch {row.branch!r}")
+    checked = txn.cluster.feature_level >= CHECKED_LEVEL
     for name, (text, version) in taken.settings.items():
         if txn.settings.require(name).version != version:
             raise Refused(Code.CONFLICT, f"{name} was changed since it was taken from {row.branch}; change it by hand")
-        cluster.change_setting(txn, ChangeSetting(name, text, version, cmd.by))
+        restored = cluster.change_setting(txn, ChangeSetting(name, text, version, cmd.by))["version"]
+        if checked:
+            _renumber_earlier_take_over(txn, name, version - 1, restored)
     previous = txn.state.index.champions.get(parent, "")
     back = "" != taken.before != taken.champion == previous
-    if back:
-        models.rollback(txn, RollbackModel(parent, taken.before, taken.champion, cmd.reason))
-    if taken.model is not None and (back or previous != taken.champion):
+    before = _predecessor(txn, parent, taken.before) if back and checked else taken.before
+    if back := back and bool(before):
+        models.rollback(txn, RollbackModel(parent, before, taken.champion, cmd.reason))
+    deleted = checked and taken.champion != "" and taken.champion not in txn.artifacts.rows
+    if taken.model is not None and (back or previous != taken.champion) and not deleted:
         # The branch has its champion again, as it was.
         txn.models.put(taken.champion, replace(taken.model, kept=txn.models.require(taken.champion).kept))
     txn.branches.change(row.branch, status=taken.status, taken_over=None, reason=cmd.reason)
-    if taken.status is BranchStatus.RUNNING:
+    if taken.status is BranchStatus.RUNNING and deleted:
+        reason = f"the branch cannot resume because its champion {taken.champion[:12]} has been deleted"
+        txn.branches.change(row.branch, status=BranchStatus.CANCELLED, reason=reason)
+        txn.emit("BranchEnded", row.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
+    elif taken.status is BranchStatus.RUNNING:
         _run_again(txn, row.branch)
     txn.emit("BranchTakenBack", row.branch, config=parent, reason=cmd.reason)
-    champion = taken.before if back else previous
+    champion = before if back else previous
     return {"branch": row.branch, "champion": champion, "previous": previous, "settings": sorted(taken.settings)}
+
+
+def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
+    """Keep an earlier take-over reversible: the setting has its text again, but under a new version number."""
+    for key, row in sorted(txn.branches.rows.items()):
+        taken = row.taken_over
+        if taken is not None and setting in taken.settings and taken.settings[setting][1] == old_version:
+            settings = {**taken.settings, setting: (taken.settings[setting][0], new_version)}
+            txn.branches.change(key, taken_over=replace(taken, settings=settings))
+
+
+def _predecessor(txn: Txn, parent: str, replaced: str) -> str:
+    """Return the champion to restore: the replaced one, unless that has since gone back to its own branch."""
+    if txn.models.require(replaced).config == parent:
+        return replaced
+    return next(iter(queries.champions(txn.state, parent)[1:]), "")
 
 
 def _run_again(txn: Txn, branch: str) -> None:

@@ -133,7 +133,7 @@ def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: boo
     """
     old = txn.models.get(digest)
     if old is not None:
-        if old.config != config:
+        if old.config != config and not (work and _accept_from_related_config(txn, old, config)):
             made = f" by work {work!r}" if work else ""
             raise Refused(
                 Code.CONFLICT,
@@ -159,6 +159,20 @@ def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: boo
         ),
     )
     txn.emit("ModelTrained", digest, config=config, generation=str(generation))
+
+
+def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
+    """Accept a job's model that another branch of the same game config has already produced.
+
+    A deterministic trainer makes identical weights from the same games. The model keeps its config; a branch that has
+    no champion yet starts from it.
+    """
+    index = txn.state.index
+    related = txn.cluster.feature_level >= 4 and index.game_of(model.config) == index.game_of(config)
+    if related and config not in index.champions and config in txn.branches.rows:
+        txn.branches.change(config, model=model.digest)
+        return True
+    return related and config in index.champions
 
 
 def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:

@@ -90,9 +90,11 @@ def with_version(project: ProjectVersions, version: ProjectVersion, used: Collec
 
 
 def in_use(state: State) -> set[str]:
-    """The versions of branches and of jobs that are not over, and the files of models that somebody keeps."""
+    """Return the versions of live jobs and of running or recently finished branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
-    branches = {branch.spec.version for branch in state.branches.values() if not branch.finished_at_ms}
+    # A finished branch can be taken over for as long as retention keeps its files.
+    since_ms = state.now_ms - state.retention.work_ms
+    branches = {row.spec.version for row in state.branches.values() if not 0 < row.finished_at_ms < since_ms}
     return {job.version for job in jobs if job.version} | branches - {""} | state.index.kept.keys()
 
 

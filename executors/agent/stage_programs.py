@@ -49,17 +49,23 @@ class StageProgram(Struct, frozen=True):
 
 def find(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
     """The program of a stage for a file of this kind; the built-in one where its config names none."""
-    row = state.artifacts[digest]
-    file, config = queries.resolve(state, kind, digest), state.config(row.config)
+    key = _config_for(state, digest)
+    file, config = queries.resolve(state, kind, digest), state.config(key)
     named: Stage | None = getattr(config, stage, None)
     if named is None:
         # A branch plays the game of its parent.
         told = {} if config is None else {k: v for k, v in config.initial.params.items() if k == CONFIG}
-        return StageProgram(stage, file, row.config, built_in, told)
+        return StageProgram(stage, file, key, built_in, told)
     program = state.template(named.template)
-    version = project_versions.of_job(state, program, project_versions.selected_for(state, program, row.config))
+    version = project_versions.of_job(state, program, project_versions.selected_for(state, program, key))
     packed = queries.resolve(state, "project", version.digest) if version is not None else None
-    return StageProgram(stage, file, row.config, program, named.params, version, packed)
+    return StageProgram(stage, file, key, program, named.params, version, packed)
+
+
+def _config_for(state: State, digest: str) -> str:
+    """Return the config whose programs read a file. A finished branch has no settings, so its parent's apply."""
+    key = (state.models.get(digest) or state.artifacts[digest]).config
+    return key if state.config(key) is not None else state.index.game_of(key)
 
 
 def with_version(state: State, found: StageProgram, digits: str) -> StageProgram:

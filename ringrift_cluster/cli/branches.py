@@ -237,6 +237,8 @@ def _moved_lines(done: BranchMoved, config: str, how: str) -> Iterable[Printable
     if done.champion != done.previous:
         yield f"champion: {short(done.champion)}{f' in place of {short(done.previous)}' if done.previous else ''}"
     yield f"changed settings: {', '.join(done.settings) or 'none'}"
+    for project in (name.removeprefix("project/") for name in done.settings if name.startswith("project/")):
+        yield f"the code version changed for every config that uses the project {project}"
 
 
 @app.command("end")

@@ -30,7 +30,11 @@ def alarms(state: State) -> tuple[Alarm, ...]:
     if failed:
         why = "; `ringrift-node work list --status failed` says why"
         found.append(Alarm.of("dead_letters", failed, f"{failed} items failed for good", why))
-    missed = [(config, digest) for config, digest in state.index.champions.items() if unserved(state, digest)]
+    missed = [
+        (config, digest)
+        for config, digest in state.index.champions.items()
+        if unserved(state, digest) or (digest not in state.artifacts and state.config(config) is not None)
+    ]
     if missed:
         found.append(_unserved_champions(state, *min(missed), len(missed)))
     found += _not_ready(state)
@@ -88,7 +92,7 @@ def _stages_without_template(state: State) -> Iterator[tuple[str, str]]:
 
 def _unserved_champions(state: State, config: str, digest: str, count: int) -> Alarm:
     """Champions whose file no node can deliver: their selfplay and gauntlets stand still."""
-    holders = state.artifacts[digest].holders
+    holders = state.artifacts[digest].holders if digest in state.artifacts else ()
     where = f"its holders ({', '.join(holders)}) are not there" if holders else "it has no holder"
     back = _rollback_target(state, config)
     former = (
