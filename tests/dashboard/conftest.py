@@ -24,7 +24,9 @@ REBOUND = "rebound.example"
 FLAGS = (
     *("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1400,1000"),
     *("--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"),
-    *("--disable-sync", f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1"),
+    "--disable-sync",
+    # No other name resolves, so the browser cannot report to its maker whatever its build enables.
+    f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.*, EXCLUDE localhost",
 )
 
 
@@ -37,6 +39,7 @@ def new_browser() -> Iterator[webdriver.Chrome]:
     for flag in FLAGS:
         options.add_argument(flag)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+    # With the driver's path given, Selenium does not start Selenium Manager, which sends usage statistics.
     made = webdriver.Chrome(options=options, service=Service(DRIVER))
     try:
         yield made

@@ -12,10 +12,14 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
+
+# SkyPilot reports usage to its makers by default. It passes this on with each request, and to the machines it launches.
+os.environ["SKYPILOT_DISABLE_USAGE_COLLECTION"] = "1"
 
 import sky
 
