@@ -5,7 +5,8 @@
     update        another release onto all of them     on_machine      the program that does both there
     wheel         a release, packed                    ssh             requests to that program
     provider      a command that rents machines        scaling         rents them and gives them back
-    founding      the voters of a new cluster
+    founding      the voters of a new cluster          libraries       pinned versions and the build of torch
+    private_python  an interpreter for a machine without a suitable one
 
 Decisions are pure functions; what talks to machines is in modules of its own.
 """

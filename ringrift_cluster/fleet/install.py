@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from ringrift_cluster.config.members import parse_member
-from ringrift_cluster.fleet.ssh import TOLD_S, Access, MachineFailed, Shell
+from ringrift_cluster.fleet.ssh import TOLD_S, Access, MachineFailed, NoPython, Shell
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
 
@@ -81,7 +81,13 @@ async def install(
     shell = await Shell.open(name, machine, access, tell)
     try:
         host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
-        there = await shell.ask("look", host=host, ports=ports)
+        try:
+            there = await shell.ask("look", host=host, ports=ports)
+        except NoPython:
+            if access.python:
+                raise
+            await shell.provide_python()
+            there = await shell.ask("look", host=host, ports=ports)
         files = dict(order.files)
         if why := why_not(there, order):
             raise MachineFailed(why)

@@ -1,10 +1,11 @@
 """The service that keeps a node running on its machine: systemd, the user's systemd, or the script `keep`.
 
-It is sent to the machine with `on_machine`, and uses the standard library alone.
+It also has the helpers that the programs sent to a machine share, so it uses only the standard library of Python 3.10.
 """
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import pwd
@@ -16,9 +17,13 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any, BinaryIO
 
+#: a line that begins so is the answer; a login may print others
+MARK = "ringrift-answer "
 #: a line that begins so says what is being done, before there is an answer
 SAID = "ringrift-says "
 #: there while systemd runs this machine
@@ -94,7 +99,7 @@ def say(sentence: str) -> None:
     sys.stdout.flush()
 
 
-def run_long(*command: str) -> None:
+def run_long(*command: str, report: Callable[[str], None] = say) -> None:
     """Run a command of minutes, and pass on what it says. Raises Failed with its last lines."""
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
@@ -104,13 +109,62 @@ def run_long(*command: str) -> None:
             for line in process.stdout or ():
                 if text := line.strip():
                     last.append(text)
-                    say(text)
+                    report(text)
         except OSError:
             # The operator has gone, and the next one must not find two of them at work.
             process.kill()
             raise
     if process.returncode:
         raise _failed(command, process.returncode, last)
+
+
+def node_folder(root: str, name: str) -> Path:
+    """Return the directory of a node. Raises ServiceFailed if Python cannot be installed there."""
+    try:
+        folder = Path(root).expanduser().absolute() / name
+    except RuntimeError as error:
+        raise ServiceFailed(f"{root}: {error}") from None
+    if re.search(r"[:$\x00-\x1f\x7f]", str(folder)):
+        raise ServiceFailed(
+            f"{str(folder)!r} cannot hold a node: pip and venv take no colon, dollar sign or line end there;"
+            " name another --dir, or give the node another name"
+        )
+    return folder
+
+
+@contextmanager
+def installation_lock(folder: Path) -> Iterator[None]:
+    """Create the directory of a node, and wait until no other command installs into it."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            say(f"another command installs into {folder}; waiting for it")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def require_space(folder: Path, required_bytes: int) -> None:
+    """Raise ServiceFailed if a directory has less free space."""
+    if (free := shutil.disk_usage(folder).free) < required_bytes:
+        raise ServiceFailed(
+            f"{folder} has {free // 10**6} MB free, and a node needs {required_bytes // 10**6} MB for this"
+            " installation; free some space there, or name another --dir"
+        )
+
+
+def answer_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> None:
+    """Answer the request in a stream: a line of JSON, followed by the files that it lists."""
+    request = json.loads(stream.readline())
+    files = {name: stream.read(size) for name, size in request.pop("files").items()}
+    try:
+        answer = handler(files, **request)
+    except (ServiceFailed, OSError, ValueError) as error:
+        answer = {"error": str(error)}
+        if isinstance(error, OSError) and error.filename:
+            answer = {"error": f"{error.filename}: {error.strerror}"}
+    sys.stdout.write(f"\n{MARK}{json.dumps(answer)}\n")
 
 
 def _loginctl(*arguments: str) -> str:

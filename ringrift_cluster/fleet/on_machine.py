@@ -1,8 +1,9 @@
 """The program that installs, starts and restarts a node on its machine. It is sent over SSH and answers one request.
 
-It uses `node_service`, which is sent with it, the standard library, and Python 3.11 or newer.
+It uses `node_service` and `libraries`, which are sent with it, the standard library, and Python 3.11 or newer.
 All that a node needs lies in one directory:
 
+    python/            an interpreter, if the machine has no suitable one (see `private_python`)
     env/               a virtual environment with the libraries, and with torch where it was asked for
     releases/ID/       a virtual environment with one release, which finds the libraries in env/
     current            a link to the release that is started next
@@ -15,14 +16,12 @@ All that a node needs lies in one directory:
 from __future__ import annotations
 
 import errno
-import fcntl
 import hashlib
 import io
 import ipaddress
 import json
 import os
 import platform
-import re
 import shutil
 import socket
 import ssl
@@ -32,19 +31,23 @@ import tomllib
 import urllib.error
 import urllib.request
 import zipfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from ringrift_cluster.fleet.node_service import Service, ServiceFailed, run, run_long, say
+from ringrift_cluster.fleet.libraries import Environment
+from ringrift_cluster.fleet.node_service import (
+    Service,
+    ServiceFailed,
+    answer_request,
+    installation_lock,
+    node_folder,
+    run,
+)
 
-#: a line that begins so is the answer; a login may print others
-MARK = "ringrift-answer "
 #: releases that are kept beside those in use
 KEPT = 3
 DEFAULT_PORT = 8770
-#: what the libraries take without torch, and as much for pip while it unpacks them
-ROOM_BYTES = 250 * 10**6
 #: between two looks at a node that becomes ready
 LOOK_S = 0.2
 
@@ -94,15 +97,7 @@ class Installation:
 
     def __init__(self, root: str, name: str) -> None:
         self.name = name
-        try:
-            self.folder = Path(root).expanduser().absolute() / name
-        except RuntimeError as error:
-            raise ServiceFailed(f"{root}: {error}") from None
-        if re.search(r"[:$\x00-\x1f\x7f]", str(self.folder)):
-            raise ServiceFailed(
-                f"{str(self.folder)!r} cannot hold a node: pip and venv take no colon, dollar sign or line end there;"
-                " name another --dir, or give the node another name"
-            )
+        self.folder = node_folder(root, name)
         self.current = self.folder / "current"
         self.proven = self.folder / "proven"
         #: there while the settings are newer than the process of the node
@@ -170,13 +165,7 @@ class Installation:
                 f"else run `ringrift-node fleet install {self.name}`"
             )
         self.service.check_logout()
-        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with (self.folder / "lock").open("w") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                say(f"another command installs into {self.folder}; waiting for it")
-                fcntl.flock(lock, fcntl.LOCK_EX)
+        with installation_lock(self.folder):
             if settings is not None and self._write_settings(files, settings):
                 self.unapplied.touch()
             self._write_release(files[wheel], wheel, release, extras)
@@ -319,35 +308,12 @@ class Installation:
         (made / "complete").touch()
 
     def _install_libraries(self, data: bytes, wheel: str, extras: str) -> None:
-        """Install what a wheel needs, unless that is what was installed last. Extras stay until others are named."""
-        env = self.folder / "env"
-        installed = env / "installed.json"
-        known = json.loads(installed.read_text()) if installed.exists() else {}
-        with zipfile.ZipFile(io.BytesIO(data)) as archive:
-            metadata = next(archive.read(name) for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
-        needs = [line for line in metadata.decode().splitlines() if line.startswith("Requires-Dist:")]
-        extras = extras or known.get("extras", "")
-        wanted = {"needs": needs, "extras": extras}
-        if known == wanted:
-            return
-        if (free := shutil.disk_usage(self.folder).free) < ROOM_BYTES:
-            raise ServiceFailed(
-                f"{self.folder} has {free // 10**6} MB free, and a node needs {ROOM_BYTES // 10**6}; make room there,"
-                " or name another --dir"
-            )
-        if not (env / "bin" / "pip").exists():
-            say("making a virtual environment")
-            try:
-                run(sys.executable, "-m", "venv", str(env))
-            except ServiceFailed as error:
-                shutil.rmtree(env, ignore_errors=True)
-                raise ServiceFailed(f"{error} (Debian and Ubuntu: apt install python3-venv)") from None
         path = self.folder / wheel
-        path.write_bytes(data)
-        pip = [str(env / "bin" / "python"), "-m", "pip", "--disable-pip-version-check", "--no-input"]
-        run_long(*pip, "install", "--progress-bar", "off", f"{path}[{extras}]" if extras else str(path))
-        path.unlink()
-        installed.write_text(json.dumps(wanted))
+        try:
+            path.write_bytes(data)
+            Environment(self.folder / "env", os.environ.get("CUDA_VISIBLE_DEVICES")).install(path, extras)
+        finally:
+            path.unlink(missing_ok=True)
 
     def _delete_old(self, release: str) -> None:
         """Delete releases that nothing runs from, but for the newest."""
@@ -379,16 +345,9 @@ def _command_lines() -> Iterator[bytes]:
 
 
 def main(stream: BinaryIO) -> None:
-    """Answer the request in a stream: a line of JSON, and the files that it lists."""
-    request = json.loads(stream.readline())
-    files = {name: stream.read(size) for name, size in request.pop("files").items()}
-    try:
-        answers: Callable[..., dict[str, Any]]
-        node = Installation(request.pop("root"), request.pop("name"))
-        answers = getattr(node, f"do_{request.pop('op')}")
-        answer = answers(files, **request)
-    except (ServiceFailed, OSError, ValueError) as error:
-        answer = {"error": str(error)}
-        if isinstance(error, OSError) and error.filename:
-            answer = {"error": f"{error.filename}: {error.strerror}"}
-    sys.stdout.write(f"\n{MARK}{json.dumps(answer)}\n")
+    """Answer the request in a stream."""
+
+    def handle(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
+        return dict(getattr(Installation(root, name), f"do_{op}")(files, **fields))
+
+    answer_request(stream, handle)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import shlex
+import sysconfig
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from executors.drivers.ssh.login import (
@@ -23,7 +26,8 @@ from executors.drivers.ssh.login import (
     sentence_of,
     shown_host_key,
 )
-from ringrift_cluster.fleet import node_service, on_machine
+from executors.machine import torch_builds
+from ringrift_cluster.fleet import libraries, node_service, on_machine, private_python
 from statemachine.settings import Machine
 
 if TYPE_CHECKING:
@@ -38,8 +42,10 @@ PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
 #: what is being done is told for the first time after this long, and then as often
 FIRST_TOLD_S, TOLD_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
+_CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
 #: modules whose text is sent, in the order in which they are loaded
-_MODULES = (node_service, on_machine)
+_MODULES = (torch_builds, node_service, libraries, on_machine)
+_BOOTSTRAP_MODULES = (node_service, private_python)
 _LOAD = """
 import sys, types
 for name, text in {texts!r}.items():
@@ -56,6 +62,10 @@ ROOT = "~/.ringrift-node"
 
 class MachineFailed(Exception):  # noqa: N818 - an answer
     """What went wrong with a machine, in one sentence."""
+
+
+class NoPython(MachineFailed):
+    """The machine has no interpreter that can run the request."""
 
 
 @dataclass(frozen=True)
@@ -152,23 +162,49 @@ class Shell:
 
     async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
         """Send one request. Raises MachineFailed."""
-        texts = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in _MODULES}
+        if self._python:
+            command = _command([shlex.quote(self._python)], _CHECK)
+            advice = f"--python {self._python} is not Python 3.11 or newer with venv; name another, or omit the option"
+        else:
+            prefix = f"{_shell_path(self._root)}/{_ascii_word(self._name)}/{private_python.DIRECTORY}"
+            command = _command(PYTHONS, _CHECK, prefix)
+            advice = "it has no Python 3.11 or newer with venv; `ringrift-node fleet install` adds one, or use --python"
+        return await self._request(command, _MODULES, advice, op, files, fields)
+
+    async def provide_python(self) -> None:
+        """Install an interpreter into the node's directory, which later requests use. Raises MachineFailed."""
+        command = _command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
+        advice = (
+            "it has no Python 3.10 or newer; install Python 3.11 or newer there (without root: `uv python install "
+            "3.11`), and name it with --python"
+        )
+        await self._request(command, _BOOTSTRAP_MODULES, advice, "prepare", _pip_wheel(), {})
+
+    async def _request(
+        self,
+        command: str,
+        modules: Sequence[ModuleType],
+        without_python: str,
+        op: str,
+        files: Mapping[str, bytes],
+        fields: Mapping[str, Any],
+    ) -> Any:
+        """Send modules and a request to the last of them. `without_python` is the message of NoPython."""
+        texts = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
         program = _LOAD.format(texts=texts).encode()
         sizes = {name: len(data) for name, data in files.items()}
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
         sent = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
         try:
             async with asyncio.timeout(PREPARE_S if op == "prepare" else ANSWER_S):
-                out, err, code = await self._run(sent)
+                out, err, code = await self._run(command, sent)
         except TimeoutError:
             raise MachineFailed(f"it did not answer `{op}` in time") from None
         except connection_errors() as error:
             raise MachineFailed(f"the connection was lost: {sentence_of(error)}") from error
-        _, found, said = out.rpartition(f"\n{on_machine.MARK}")
+        _, found, said = out.rpartition(f"\n{node_service.MARK}")
         if code == NO_PYTHON:
-            raise MachineFailed(
-                "it has no Python 3.11 or newer with venv; install one (Debian, Ubuntu: python3-venv), or name --python"
-            )
+            raise NoPython(without_python)
         if not found and code is None:
             raise MachineFailed("the connection was lost")
         if not found:
@@ -179,9 +215,9 @@ class Shell:
             raise MachineFailed(str(answer["error"]))
         return answer
 
-    async def _run(self, sent: bytes) -> tuple[str, str, int | None]:
+    async def _run(self, command: str, sent: bytes) -> tuple[str, str, int | None]:
         """What the program on the machine prints, and its exit code."""
-        process = await self._connection.create_process(_command(self._python), encoding=None, request_pty=False)
+        process = await self._connection.create_process(command, encoding=None, request_pty=False)
         #: what it does at this moment
         latest = ""
 
@@ -225,13 +261,41 @@ class Shell:
         await self._connection.wait_closed()
 
 
-def _command(python: str) -> str:
-    """A command for any login shell: the first interpreter that will do runs the program."""
-    tried = " ".join(map(shlex.quote, (python,) if python else PYTHONS))
-    script = (
-        f"for python in {tried}; do "
-        f'"$python" -c {shlex.quote(_CHECK)} </dev/null >/dev/null 2>&1 && '
+def _command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
+    """Return a command for any login shell that runs the program with the first interpreter that passes a check.
+
+    `pythons` and `private_prefix`, the directory of the node's own interpreter, are quoted for `sh`.
+    """
+    script = f"set -- {' '.join(pythons)}; "
+    if private_prefix:
+        script += f'[ -e {private_prefix}/{private_python.COMPLETE} ] && set -- {private_prefix}/bin/python3 "$@"; '
+    script += (
+        "for python; do "
+        f'"$python" -c {shlex.quote(check)} </dev/null >/dev/null 2>&1 && '
         f'exec "$python" -X utf8 -I -c {shlex.quote(_RUN)}; '
         f"done; exit {NO_PYTHON}"
     )
     return f"exec sh -c {shlex.quote(script)}"
+
+
+def _shell_path(path: str) -> str:
+    """Quote a path for `sh`, except for a leading `~` or `~USER`."""
+    home, _, rest = path.partition("/")
+    return f"{home}/{_ascii_word(rest)}" if re.fullmatch(r"~[\w.-]*", home, re.ASCII) else _ascii_word(path)
+
+
+def _ascii_word(text: str) -> str:
+    """Quote a text for `sh` in printable ASCII, so that it arrives as UTF-8 whatever the locale of the login."""
+    if text.isascii() and text.isprintable():
+        return shlex.quote(text)
+    escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
+    return f"\"$(printf '{escapes}')\""
+
+
+def _pip_wheel() -> dict[str, bytes]:
+    """Return the wheel of pip that this interpreter uses for new environments, by file name; empty without one."""
+    bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
+    for directory in (bundled, Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)):
+        for path in directory.glob("pip-*.whl"):
+            return {path.name: path.read_bytes()}
+    return {}

@@ -6,6 +6,7 @@ import hashlib
 import importlib.metadata
 import io
 import re
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -18,6 +19,7 @@ from pathlib import Path
 import executors
 import ringrift_cluster
 import statemachine
+from ringrift_cluster.fleet.libraries import PINS_FILE
 
 PROJECT = "ringrift-cluster"
 _NAME = re.compile(r"ringrift_cluster-([^-]+)-py3-none-any\.whl")
@@ -107,17 +109,30 @@ def of_commit(ref: str, checkout: Path) -> Wheel:
     short = commit.decode().strip()
     tree = _run("git", "-C", top, "archive", "--format=tar", short)
     with tempfile.TemporaryDirectory() as folder:
-        with tarfile.open(fileobj=io.BytesIO(tree)) as archive:
-            archive.extractall(folder, filter="data")
+        _extract_files(tree, Path(folder))
         init = Path(folder) / "ringrift_cluster" / "__init__.py"
         if not init.exists():
             raise NoWheel(f"{top} is no checkout of {PROJECT}; run this in one, or name a wheel")
+        pins = Path(folder, "constraints.txt")
+        if pins.exists():
+            Path(folder, PINS_FILE).parent.mkdir(exist_ok=True)
+            shutil.copyfile(pins, Path(folder, PINS_FILE))
         text = init.read_text(encoding="utf-8")
         found = _VERSION.search(text)
         init.write_text(_stamped(text, f"{found[1] if found else '0'}+g{short}"), encoding="utf-8")
         _run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
         return Wheel(path.name, path.read_bytes())
+
+
+def _extract_files(tar: bytes, folder: Path) -> None:
+    """Extract the regular files of an archive that lie inside it. Python before 3.11.4 has no extraction filters."""
+    with tarfile.open(fileobj=io.BytesIO(tar)) as archive:
+        for member in archive:
+            path = (folder / member.name).resolve()
+            if member.isfile() and path.is_relative_to(folder.resolve()) and (content := archive.extractfile(member)):
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(content.read())
 
 
 def _stamped(text: str, version: str) -> str:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import importlib.metadata
+import io
 import json
 import subprocess
 import sys
 import sysconfig
+import zipfile
 from pathlib import Path
 
 from ringrift_cluster.fleet import wheel
+from ringrift_cluster.fleet.libraries import describe_requirements
 
 
 def lend_libraries(node: Path) -> None:
@@ -18,5 +20,5 @@ def lend_libraries(node: Path) -> None:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env], check=True)
     (site,) = env.glob("lib/python3*/site-packages")
     (site / "tests.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
-    needs = [f"Requires-Dist: {one}" for one in importlib.metadata.requires(wheel.PROJECT) or ()]
-    (env / "installed.json").write_text(json.dumps({"needs": needs, "extras": ""}))
+    with zipfile.ZipFile(io.BytesIO(wheel.of_this_code().data)) as archive:
+        (env / "installed.json").write_text(json.dumps({**describe_requirements(archive), "extras": ""}))

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.fleet import on_machine, wheel
+from ringrift_cluster.fleet import node_service, on_machine, wheel
 from ringrift_cluster.fleet.on_machine import Installation, Service, ServiceFailed
 from ringrift_cluster.fleet.wheel import NoWheel, Wheel
 from tests.support.libraries import lend_libraries
@@ -103,7 +103,7 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
                 told.append(sentence)
                 fcntl.flock(held, fcntl.LOCK_UN)  # the other one ends
 
-        monkeypatch.setattr(on_machine, "say", say)
+        monkeypatch.setattr(node_service, "say", say)
         assert prepare(node, wheel.of_this_code("1.0"), {"port": 1})
     assert len(told) == 1
 

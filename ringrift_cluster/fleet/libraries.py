@@ -1,0 +1,192 @@
+"""Installs the libraries of a release into a virtual environment: the tested versions, and the right build of torch.
+
+It is sent to the machine with `on_machine` and uses only the standard library. It is also a program, which acts on
+the environment of its interpreter:
+
+    python -m ringrift_cluster.fleet.libraries install WHEEL [EXTRAS]
+    python -m ringrift_cluster.fleet.libraries gpu-torch     install only torch, and only on a machine with a GPU
+    python -m ringrift_cluster.fleet.libraries check-torch   fail if torch cannot use the GPUs of this machine
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import sys
+import zipfile
+from collections.abc import Callable
+from importlib.metadata import Distribution
+from pathlib import Path
+
+from executors.machine.torch_builds import (
+    CPU_BUILD,
+    TORCH_VERSION,
+    DriverQueryError,
+    NoTorchBuildError,
+    TorchBuild,
+    choose_build,
+    query_driver,
+)
+from ringrift_cluster.fleet.node_service import ServiceFailed, require_space, run, run_long, say
+
+#: The tested versions inside a wheel. Wheels of 0.3.0 and earlier do not have the file.
+PINS_FILE = "ringrift_cluster/deploy/constraints.txt"
+TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx"})
+#: Free space that an installation needs, including the downloads.
+BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_500 * 10**6, 9_000 * 10**6
+_CHECK_CUDA = (
+    "import sys, torch; "
+    "torch.cuda.is_available() or sys.exit(f'torch {torch.__version__} (CUDA {torch.version.cuda}) finds no GPU')"
+)
+
+
+def describe_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
+    """Return the properties of a wheel that determine its libraries."""
+    metadata = next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
+    needs = [line for line in metadata.decode().splitlines() if line.startswith("Requires-Dist:")]
+    return {"needs": needs, "pins": hashlib.sha256(_read_pins(wheel).encode()).hexdigest()}
+
+
+def _read_pins(wheel: zipfile.ZipFile) -> str:
+    return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
+
+
+class Environment:
+    """A virtual environment. Its methods raise ServiceFailed."""
+
+    def __init__(self, path: Path, visible_gpus: str | None, report: Callable[[str], None] = say) -> None:
+        """`visible_gpus` has the format of CUDA_VISIBLE_DEVICES; None means all GPUs."""
+        self._path = path
+        self._python = str(path / "bin" / "python")
+        self._visible_gpus = visible_gpus
+        self._report = report
+
+    def install(self, wheel_path: Path, extras: str) -> None:
+        """Install what a wheel needs, unless that was installed last. Extras stay until others are named."""
+        record_path = self._path / "installed.json"
+        record = json.loads(record_path.read_text()) if record_path.exists() else {}
+        extras = extras or record.get("extras", "")
+        with zipfile.ZipFile(wheel_path) as wheel:
+            wanted, pins = {**describe_requirements(wheel), "extras": extras}, _read_pins(wheel)
+        pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
+        version = pinned_torch[1] if pinned_torch else TORCH_VERSION
+        needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
+        build = self.select_build() if needs_torch else None
+        lacks_torch = needs_torch and not self._has_torch(version, build)
+        if lacks_torch or record != wanted:
+            torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
+            require_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
+            self._create()
+            # An interrupted installation must not look complete.
+            record_path.write_text(json.dumps({"extras": record.get("extras", "")}))
+            if lacks_torch and build is not None:
+                self.install_torch(build, version)
+            constraints = self._path / "constraints.txt"
+            constraints.write_text(pins, encoding="utf-8")
+            self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
+            record_path.write_text(json.dumps(wanted))
+        if build is not None:
+            self.check_torch(build)
+
+    def select_build(self) -> TorchBuild | None:
+        """Return the build for this machine, or None if its driver does not respond."""
+        try:
+            return choose_build(*query_driver(self._visible_gpus))
+        except DriverQueryError as error:
+            # A driver often fails only until the next reboot, which is no reason to replace a CUDA build.
+            self._report(f"{error}; the build of torch is not checked")
+            return None
+        except NoTorchBuildError as error:
+            raise ServiceFailed(str(error)) from error
+
+    def install_torch(self, build: TorchBuild, version: str = TORCH_VERSION) -> None:
+        """Install a build of torch without its dependencies, unless it is installed."""
+        if self._has_torch(version, build):
+            return
+        self._report(f"installing torch {version} ({build.name})")
+        old_torch = self._installed_torch()
+        # Builds for different CUDA versions depend on packages with different names that install the same files.
+        old_requirements = "\n".join(old_torch.requires or ()) if old_torch else ""
+        old_cuda_packages = re.findall(r"(?m)^nvidia-[\w-]+-cu\d+", old_requirements)
+        # With ===, an installed build with a local label such as +cpu does not satisfy the requirement.
+        requirement = f"torch==={version}" if build.is_on_pypi else f"torch=={version}+{build.name}"
+        try:
+            # The index that is configured for pip comes first, because it may be the only one that is reachable.
+            self._pip_install("--no-deps", requirement)
+        except ServiceFailed:
+            try:
+                from_index = ("--timeout", "20", "--retries", "1", "--index-url", build.index_url)
+                self._pip_install("--no-deps", *from_index, f"torch=={version}+{build.name}")
+            except ServiceFailed as error:
+                if build is not CPU_BUILD:
+                    raise ServiceFailed(
+                        f"the GPUs need torch {version}+{build.name}, which could not be installed; make "
+                        f"{build.index_url} reachable, or add a mirror of it to pip's configuration: {error}"
+                    ) from error
+                self._report(f"{build.index_url} is not reachable; installing PyPI's torch, which is larger")
+                require_space(self._path.parent, BASE_BYTES + CUDA_TORCH_BYTES)
+                return
+        if old_cuda_packages:
+            run(self._python, "-m", "pip", "uninstall", "--yes", *old_cuda_packages)
+
+    def check_torch(self, build: TorchBuild) -> None:
+        """Verify that torch can use the GPUs, if the machine has any."""
+        if build is CPU_BUILD:
+            return
+        self._report("checking that torch can use the GPUs")
+        variables = {} if self._visible_gpus is None else {"CUDA_VISIBLE_DEVICES": self._visible_gpus}
+        try:
+            run(self._python, "-I", "-c", _CHECK_CUDA, env={**os.environ, **variables})
+        except ServiceFailed as error:
+            raise ServiceFailed(
+                f"torch cannot use the GPUs of this machine; check that this user may open /dev/nvidia*, and that "
+                f"{self._path} has the build {build.name}: {error}"
+            ) from error
+
+    def _has_torch(self, version: str, build: TorchBuild | None) -> bool:
+        """Return whether a suitable torch is installed. Without a GPU every build is suitable."""
+        torch = self._installed_torch()
+        installed, _, label = torch.version.partition("+") if torch else ("", "", "")
+        if build is None or build is CPU_BUILD:
+            return installed == version
+        return installed == version and (label == build.name or (not label and build.is_on_pypi))
+
+    def _installed_torch(self) -> Distribution | None:
+        return next(map(Distribution.at, self._path.glob("lib/python3*/site-packages/torch-*.dist-info")), None)
+
+    def _create(self) -> None:
+        if (self._path / "bin" / "pip").exists():
+            return
+        self._report("creating a virtual environment")
+        run(sys.executable, "-m", "venv", str(self._path))
+
+    def _pip_install(self, *arguments: str) -> None:
+        pip = (self._python, "-m", "pip", "--disable-pip-version-check", "--no-input")
+        run_long(*pip, "install", "--progress-bar", "off", *arguments, report=self._report)
+
+
+def _main(arguments: list[str]) -> None:
+    def report(line: str) -> None:
+        sys.stderr.write(f"{line}\n")
+
+    environment = Environment(Path(sys.prefix), os.environ.get("CUDA_VISIBLE_DEVICES"), report)
+    match arguments:
+        case ["install", wheel, *extras]:
+            environment.install(Path(wheel), ",".join(extras))
+        case ["gpu-torch"]:
+            if (build := environment.select_build()) and build is not CPU_BUILD:
+                environment.install_torch(build)
+        case ["check-torch"]:
+            if build := environment.select_build():
+                environment.check_torch(build)
+        case _:
+            sys.exit(__doc__)
+
+
+if __name__ == "__main__":
+    try:
+        _main(sys.argv[1:])
+    except (ServiceFailed, OSError) as failure:
+        sys.exit(f"error: {failure}")

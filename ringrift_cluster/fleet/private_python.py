@@ -1,0 +1,101 @@
+"""Installs a Python for one node, without root, on a machine whose own is too old or lacks `venv`.
+
+It is sent over SSH with `node_service`; both must run on Python 3.10. The interpreter is conda-forge's. It is
+installed with py-rattler, the conda project's installer library, which pip fetches into a temporary directory.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import tempfile
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, BinaryIO
+
+from ringrift_cluster.fleet.node_service import (
+    ServiceFailed,
+    answer_request,
+    installation_lock,
+    node_folder,
+    require_space,
+    run,
+    run_long,
+    say,
+)
+
+#: The version with which the pins in constraints.txt are tested.
+VERSION = "3.11"
+INSTALLER = "py-rattler==0.30.0"
+#: The directory inside the node's directory, and the files in it that mark an unfinished and a finished installation.
+DIRECTORY, UNFINISHED, COMPLETE = "python", "unfinished", "complete"
+#: Free space for the interpreter, the installer and the downloads.
+REQUIRED_BYTES = 500 * 10**6
+_INSTALL = """
+import asyncio, os, pathlib, sys
+scratch, prefix, version = sys.argv[1:]
+sys.path.insert(0, scratch)
+import rattler
+
+async def main():
+    cache = pathlib.Path(scratch, "cache")
+    records = await rattler.solve(
+        ["conda-forge"],
+        [f"python {version}.*"],
+        gateway=rattler.Gateway(cache_dir=cache / "index"),
+        virtual_packages=rattler.VirtualPackage.detect(),
+    )
+    await rattler.install(records, prefix, cache_dir=cache / "packages", show_progress=False)
+
+asyncio.run(main())
+# The library's threads may still call into the interpreter while it shuts down.
+os._exit(0)
+"""
+
+
+def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
+    """Install the interpreter unless it is there. `files` may hold a wheel of pip. Raises ServiceFailed."""
+    if sys.platform != "linux":
+        raise ServiceFailed(f"nodes run on Linux, and this machine has {sys.platform}")
+    folder = node_folder(root, name)
+    prefix = folder / DIRECTORY
+    with installation_lock(folder):
+        if (prefix / COMPLETE).exists():
+            return {}
+        if (prefix / UNFINISHED).exists():
+            shutil.rmtree(prefix)
+        elif prefix.exists() and any(prefix.iterdir()):
+            raise ServiceFailed(f"{prefix} was not created by this command; move it away, or name it with --python")
+        require_space(folder, REQUIRED_BYTES)
+        prefix.mkdir(exist_ok=True)
+        (prefix / UNFINISHED).touch()
+        try:
+            _download(files, prefix)
+        except ServiceFailed as error:
+            raise ServiceFailed(
+                f"Python {VERSION} could not be installed; that needs access to PyPI and conda-forge. Alternatively "
+                f"install Python 3.11 or newer with venv yourself, and name it with --python: {error}"
+            ) from error
+        (prefix / UNFINISHED).rename(prefix / COMPLETE)
+    return {}
+
+
+def _download(files: Mapping[str, bytes], prefix: Path) -> None:
+    with tempfile.TemporaryDirectory(prefix="download-", dir=prefix) as scratch:
+        pip = ["-m", "pip"]
+        # Debian and Ubuntu do not install pip with Python. A wheel of pip can be run without installing it.
+        if find_spec("pip") is None:
+            for filename, data in files.items():
+                Path(scratch, filename).write_bytes(data)
+                pip = [str(Path(scratch, filename, "pip"))]
+        options = ("--disable-pip-version-check", "--no-input", "--progress-bar", "off", "--only-binary", ":all:")
+        run_long(sys.executable, *pip, "install", *options, "--target", scratch, INSTALLER)
+        say(f"installing Python {VERSION} from conda-forge into {prefix}")
+        run(sys.executable, "-I", "-c", _INSTALL, scratch, str(prefix), VERSION)
+    run(str(prefix / "bin" / "python3"), "-I", "-c", "import ensurepip, sqlite3, ssl, venv")
+
+
+def main(stream: BinaryIO) -> None:
+    """Answer the request in a stream."""
+    answer_request(stream, lambda files, op, root, name: provide(files, root, name))

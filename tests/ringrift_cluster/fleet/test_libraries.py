@@ -1,0 +1,151 @@
+"""Installation of libraries with the real pip, local indexes of tiny packages, and simulated drivers."""
+
+from __future__ import annotations
+
+import io
+import os
+import platform
+import shutil
+import subprocess
+import sys
+import tarfile
+import zipfile
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from executors.machine import torch_builds
+from executors.machine.torch_builds import TORCH_VERSION
+from ringrift_cluster.fleet import libraries, private_python, wheel
+from ringrift_cluster.fleet.libraries import PINS_FILE, Environment
+from ringrift_cluster.fleet.node_service import ServiceFailed
+from tests.support.nvidia_smi import simulate_nvidia_smi
+
+FAKE_TORCH = """
+import os, types
+__version__ = "simulated"
+version = types.SimpleNamespace(cuda=None)
+cuda = types.SimpleNamespace(is_available=lambda: "GPU_DENIED" not in os.environ)
+"""
+
+
+def publish(index: Path, name: str, version: str, metadata: str = "", files: dict[str, str] | None = None) -> Path:
+    """Add a wheel to an index in a directory."""
+    stem = f"{name.replace('-', '_')}-{version}"
+    path = index / name / f"{stem}-py3-none-any.whl"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    contents = {
+        f"{stem}.dist-info/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}",
+        f"{stem}.dist-info/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        f"{stem}.dist-info/RECORD": "",
+        **(files or {}),
+    }
+    with zipfile.ZipFile(path, "w") as archive:
+        for filename, text in contents.items():
+            archive.writestr(filename, text)
+    links = "".join(f'<a href="{other.name}">{other.name}</a>' for other in path.parent.glob("*.whl"))
+    (path.parent / "index.html").write_text(f"<!DOCTYPE html>{links}")
+    return path
+
+
+@pytest.fixture
+def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Publish a release that needs torch. The newest versions on the simulated PyPI are not the pinned ones."""
+    pypi, torch_files = tmp_path / "pypi", {"torch.py": FAKE_TORCH}
+    for version in (TORCH_VERSION, "99.0"):
+        publish(pypi, "torch", version, "Requires-Dist: nvidia-cudnn-cu13\n", torch_files)
+    publish(tmp_path / "cu126", "torch", f"{TORCH_VERSION}+cu126", "Requires-Dist: nvidia-cudnn-cu12\n", torch_files)
+    publish(tmp_path / "cpu", "torch", f"{TORCH_VERSION}+cpu", "", torch_files)
+    for name, version in (("nvidia-cudnn-cu12", "1"), ("nvidia-cudnn-cu13", "1"), ("nvidia-ml-py", "1")):
+        publish(pypi, name, version)
+    publish(pypi, "nvidia-ml-py", "2")
+    for name in [name for name in os.environ if name.startswith("PIP_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+    monkeypatch.setenv("PIP_INDEX_URL", pypi.as_uri())
+    monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+    monkeypatch.setattr(torch_builds, "INDEX_ROOT", tmp_path.as_uri())
+    monkeypatch.setattr(platform, "machine", lambda: "x86_64")
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=10**11))
+    needs = "Requires-Dist: nvidia-ml-py\nProvides-Extra: workloads\nRequires-Dist: torch; extra == 'workloads'\n"
+    return publish(tmp_path, "release", "1", needs, {PINS_FILE: f"torch=={TORCH_VERSION}\nnvidia-ml-py==1\n"})
+
+
+def test_torch_follows_the_driver(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def install(driver: str, *gpus: str, visible: str | None = None, extras: str = "") -> set[str]:
+        simulate_nvidia_smi(tmp_path / "bin", driver, *gpus)
+        Environment(tmp_path / "env", visible, lambda line: None).install(release, extras)
+        names = {path.stem for path in tmp_path.glob("env/lib/*/site-packages/*.dist-info")}
+        assert "nvidia_ml_py-1" in names
+        return {name for name in names if name.startswith(("torch", "nvidia_cudnn"))}
+
+    assert install("580.65", "8.9", visible="", extras="workloads") == {f"torch-{TORCH_VERSION}+cpu"}
+    assert install("580.65", "8.9") == {f"torch-{TORCH_VERSION}", "nvidia_cudnn_cu13-1"}
+    for_cuda_12 = {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
+    assert install("570.148", "8.9") == for_cuda_12
+    assert install("570.148") == for_cuda_12, "a driver that is not loaded changes nothing"
+    assert install("570.148", "8.9", visible="") == for_cuda_12
+
+    monkeypatch.setenv("GPU_DENIED", "1")
+    with pytest.raises(ServiceFailed, match="finds no GPU"):
+        install("570.148", "8.9")
+
+
+@pytest.mark.parametrize(
+    ("gpu", "free_bytes", "message"), [("12.0", 10**11, "580"), ("8.9", libraries.CPU_TORCH_BYTES * 2, "9250 MB")]
+)
+def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
+    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gpu: str, free_bytes: int, message: str
+) -> None:
+    simulate_nvidia_smi(tmp_path / "bin", "570.148", gpu)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+    with pytest.raises(ServiceFailed, match=message):
+        Environment(tmp_path / "env", None).install(release, "workloads")
+    assert not (tmp_path / "env").exists()
+
+
+def test_a_release_carries_the_tested_versions() -> None:
+    with zipfile.ZipFile(io.BytesIO(wheel.of_this_code().data)) as archive:
+        assert archive.read(PINS_FILE) == (Path(__file__).parents[3] / "constraints.txt").read_bytes()
+
+
+def test_the_installer_runs_before_any_library_is_installed(tmp_path: Path) -> None:
+    command = [sys.executable, "-S", "-m", libraries.__name__, "gpu-torch"]
+    root = Path(__file__).parents[3]
+    assert subprocess.run(command, cwd=root, env={"PATH": str(tmp_path)}, check=False).returncode == 0
+
+
+def test_only_regular_files_inside_an_archive_are_extracted(tmp_path: Path) -> None:
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        link = tarfile.TarInfo("link")
+        link.type, link.linkname = tarfile.SYMTYPE, ".."
+        for member in (link, tarfile.TarInfo("../outside"), tarfile.TarInfo("package/module.py")):
+            archive.addfile(member, io.BytesIO())
+    wheel._extract_files(packed.getvalue(), tmp_path / "tree")
+    assert {path.name for path in tmp_path.rglob("*")} == {"tree", "package", "module.py"}
+
+
+def test_only_an_unfinished_interpreter_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    downloads = []
+
+    def download(files: object, prefix: Path) -> None:
+        downloads.append({path.name for path in prefix.iterdir()})
+        (prefix / "bin").mkdir()
+        if len(downloads) == 1:
+            raise ServiceFailed("no network")
+
+    monkeypatch.setattr(private_python, "_download", download)
+    with pytest.raises(ServiceFailed, match="--python"):
+        private_python.provide({}, str(tmp_path), "n")
+    for _ in range(2):
+        private_python.provide({}, str(tmp_path), "n")
+    assert downloads == [{private_python.UNFINISHED}] * 2
+
+    foreign = tmp_path / "other" / private_python.DIRECTORY / "notes"
+    foreign.parent.mkdir(parents=True)
+    foreign.touch()
+    with pytest.raises(ServiceFailed, match="not created by this command"):
+        private_python.provide({}, str(tmp_path), "other")
+    assert foreign.exists()
