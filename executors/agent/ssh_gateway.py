@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import os
 import random
 import time
 from collections.abc import Callable
@@ -32,7 +33,7 @@ from executors.drivers.ssh.address import address_of
 from executors.drivers.ssh.connection import LOOK_S as HOST_LOOK_S
 from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
 from executors.drivers.ssh.driver import SshDriver
-from executors.drivers.ssh.login import HostUnreachable, SshTarget
+from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
 from executors.jobs.state_db import StateDbError
 from executors.machine import host
 from executors.machine.preemption_notice import PreemptionNotice
@@ -282,8 +283,11 @@ class Gateway:
             address, port = address_of(setting)
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
+        config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory
+        # The configuration may name the key.
+        key = setting.key_file or self._keys.key_file or (None if os.access(config, os.R_OK) else DEFAULT_KEY)
         try:
-            key_file = Path(setting.key_file or self._keys.key_file or "~/.ssh/id_ed25519").expanduser()
+            key_file = Path(key).expanduser() if key else None
         except RuntimeError as error:
             raise HostUnreachable(f"host/{name}: this user has no home directory; give its key_file in full") from error
         return SshTarget(
@@ -295,4 +299,6 @@ class Gateway:
             known_hosts=self._keys.known_hosts,
             root=f"{setting.root}/{self._cluster_id()}/{name}",
             python=setting.python,
+            config=config,
+            unattended=True,
         )

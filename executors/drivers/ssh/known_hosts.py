@@ -57,9 +57,10 @@ class KnownHosts:
         return list(trusted), list(authorities), revoked
 
 
-def read(path: Path | None) -> KnownHosts:
-    """The entries of a file in any encoding; none without one. Raises OSError."""
-    return _parse(textfiles.decode(path.read_bytes(), "replace") if path is not None else "")
+def read(*paths: Path | None) -> KnownHosts:
+    """Return the entries of files in any encoding. Raises OSError."""
+    texts = (textfiles.decode(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
+    return _parse("\n".join(texts))
 
 
 #: many hosts are connected to by one file

@@ -7,28 +7,28 @@ the private key. Nothing is interactive. The user's configuration of `ssh` is us
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import os
 import re
 import socket
-import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from executors.drivers.ssh import known_hosts
+from executors.drivers.ssh import client_keys, known_hosts
 from executors.drivers.ssh.address import PORT, read_login
-from executors.jobs import textfiles
+from executors.drivers.ssh.proxy_command import ProxyCommand
+from executors.drivers.ssh.user_config import HostConfig, resolve
 
 if TYPE_CHECKING:
     import asyncssh
 
+    Tunnel = asyncssh.SSHClientConnection | ProxyCommand
+
 CONNECT_S = 20.0
-#: a comment behind an option, which `ssh` takes and asyncssh does not; in a command it is none
-_COMMENT = re.compile(
-    r"""^(?![ \t]*(?:proxy|remote)command)((?:"[^"\n]*"|[^"\n])*?)[ \t]#.*$""", re.MULTILINE | re.IGNORECASE
-)
+#: a longer chain of jump hosts is taken for a loop
+MAX_JUMPS = 10
+DEFAULT_KEY = "~/.ssh/id_ed25519"
 #: where asyncio could not connect to
 _PLACE = re.compile(r"\('([^']+)', (\d+)")
 _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s+AAAA\S+")
@@ -54,6 +54,7 @@ class SshTarget:
 
     Without a `key_file` the user's SSH agent and the keys in ~/.ssh are tried, as `ssh` does. Where `config` names the
     user's configuration of `ssh`, the address may be an alias in it, and what the target leaves open comes from there.
+    The known-hosts files of that configuration are then trusted too.
     """
 
     address: str
@@ -68,6 +69,8 @@ class SshTarget:
     config: Path | None = None
     #: hosts to go through, as `ssh -J` takes them
     jump: str = ""
+    #: a node logs in, not an operator, so a `key_file` is never looked up in an SSH agent
+    unattended: bool = False
 
 
 def connection_errors() -> tuple[type[Exception], ...]:
@@ -77,10 +80,10 @@ def connection_errors() -> tuple[type[Exception], ...]:
     return (OSError, EOFError, ValueError, LookupError, AttributeError, asyncssh.Error)
 
 
-async def log_in(target: SshTarget, tunnel: asyncssh.SSHClientConnection | None = None) -> asyncssh.SSHClientConnection:
-    """An SSH connection to a host that shows the right key; `tunnel` is one to the host before it.
+async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0) -> asyncssh.SSHClientConnection:
+    """Connect to a host that shows the right key. Raises HostUnreachable.
 
-    Raises HostUnreachable.
+    `tunnel` is a connection to the jump host before it; `depth` counts the hosts for which it is itself a jump host.
     """
     import asyncssh
 
@@ -90,9 +93,9 @@ async def log_in(target: SshTarget, tunnel: asyncssh.SSHClientConnection | None 
     if target.key_file is not None:
         _check_mode(target.key_file, where)
     try:
-        configured = _configured(target)
-        where = f"{configured.username}@{target.address}"
-        known, pinned = known_hosts.read(target.known_hosts), _pinned(target.host_key)
+        configured = await asyncio.to_thread(_configured, target)
+        where = f"{configured.options.username}@{target.address}"
+        known, pinned = known_hosts.read(target.known_hosts, *configured.known_hosts_files), _pinned(target.host_key)
 
         def keys_of(host: str, address: str, port: int | None) -> Any:
             trusted, authorities, revoked = known.keys_of(host, address, port)
@@ -103,13 +106,16 @@ async def log_in(target: SshTarget, tunnel: asyncssh.SSHClientConnection | None 
             locked.append(name or str(target.key_file))
             raise asyncssh.KeyImportError("Passphrase is not known")
 
-        tunnel = tunnel or await _jump(target, configured)
-        async with asyncio.timeout(CONNECT_S):
+        tunnel = tunnel or await _jump(target, configured, depth)
+        agent_path = configured.agent_path if target.key_file is None or _is_operator(target) else ""
+        async with asyncio.timeout(CONNECT_S), client_keys.agent_keys(agent_path) as in_agent:
             connection = await asyncssh.connect(
-                target.address,
-                options=configured,
+                configured.address,
+                options=configured.options,
                 config=None,
-                **_keys(target, configured),
+                client_keys=_keys(target, configured, in_agent) or None,
+                client_certs=list(configured.certificate_files),
+                agent_path=None,
                 tunnel=tunnel,
                 passphrase=unlock,
                 ignore_encrypted=True,
@@ -121,7 +127,8 @@ async def log_in(target: SshTarget, tunnel: asyncssh.SSHClientConnection | None 
                 keepalive_count_max=3,
                 compression_algs=None,
             )
-        connection.set_tunnel(tunnel)
+        if tunnel is not None:
+            connection.set_tunnel(tunnel)
         return connection
     except BaseException as error:
         if tunnel is not None:
@@ -136,7 +143,7 @@ def _unreachable(target: SshTarget, where: str, error: Exception, locked: list[s
 
     if locked:
         # An operator has an agent; a gateway has to do without.
-        command = "ssh-add" if target.config else "ssh-keygen -p -f"
+        command = "ssh-add" if _is_operator(target) else "ssh-keygen -p -f"
         return HostUnreachable(
             f"{where}: the key {locked[0]} is locked with a passphrase; run `{command} {locked[0]}`, which unlocks it"
         )
@@ -166,64 +173,44 @@ def _why_no_login(error: Exception) -> str:
     return sentence_of(error)
 
 
-def _configured(target: SshTarget) -> asyncssh.SSHClientConnectionOptions:
-    """A target, with what it leaves open from the configuration. Raises ValueError about a line of that."""
-    if target.config is None or not target.config.exists():
-        return _options(target)
-    with tempfile.NamedTemporaryFile("w", encoding="utf-8") as plain:
-        plain.write(_COMMENT.sub(r"\1", textfiles.decode(target.config.read_bytes(), "replace")))
-        plain.flush()
-        try:
-            return _options(target, plain.name)
-        except ValueError as error:
-            raise ValueError(str(error).replace(plain.name, str(target.config))) from None
+def _is_operator(target: SshTarget) -> bool:
+    return target.config is not None and not target.unattended
 
 
-def _options(target: SshTarget, *config: str) -> asyncssh.SSHClientConnectionOptions:
-    import asyncssh
-
-    return asyncssh.SSHClientConnectionOptions(
-        config=list(config),  # a tuple would mean the usual file
-        host=target.address,
-        port=target.port if target.port != PORT or target.config is None else (),
-        username=target.user or (),
-        client_keys=None,
-    )
+def _configured(target: SshTarget) -> HostConfig:
+    """Complete a target from the user's configuration. Raises ValueError about a line of that."""
+    return resolve(target.address, target.port, target.user, target.config)
 
 
-async def _jump(
-    target: SshTarget, configured: asyncssh.SSHClientConnectionOptions
-) -> asyncssh.SSHClientConnection | None:
-    """A connection to the last of the hosts that lie before a target. Raises HostUnreachable."""
+async def _jump(target: SshTarget, configured: HostConfig, depth: int = 0) -> Tunnel | None:
+    """Return the proxy command of a target, or a connection to its last jump host. Raises HostUnreachable."""
+    if configured.proxy_command and not (target.jump or configured.jump):
+        return ProxyCommand(configured.proxy_command)
     connection = None
-    for hop in (target.jump or str(configured.tunnel or "")).split(","):
+    for hop in (target.jump or configured.jump).split(","):
         # The configuration may name one host to go through for all, itself included.
         if hop and (login := read_login(hop)).address != target.address:
+            if depth >= MAX_JUMPS:
+                raise HostUnreachable(f"{hop}: {target.config} has it go through itself (ProxyJump)")
             there = replace(target, address=login.address, port=login.port, user=login.user, jump="", host_key="")
             try:
-                connection = await log_in(replace(there, key_file=None), connection)
+                connection = await log_in(replace(there, key_file=None), connection, depth + 1)
             except RevokedKey:
                 raise
             except UntrustedHost as error:
                 raise HostUnreachable(f"{error}; `ssh {hop}` asks about its key and keeps it") from error
-            except RecursionError:
-                raise HostUnreachable(f"{hop}: {target.config} has it go through itself (ProxyJump)") from None
     return connection
 
 
-def _keys(target: SshTarget, configured: asyncssh.SSHClientConnectionOptions) -> dict[str, Any]:
-    """Which keys are offered: the named one, which an agent may hold as well, or all that there are."""
-    import asyncssh
-
-    if target.key_file is None:
-        # As with `ssh`, those that the configuration names need not exist.
-        files = cast("list[str]", configured.config.get("IdentityFile", []))
-        return {"client_keys": [file for file in files if Path(file).expanduser().exists()] if files else ()}
-    keys: dict[str, Any] = {"client_keys": [_key_of(target.key_file)], "agent_path": None}
-    if target.config is not None:
-        with contextlib.suppress(asyncssh.KeyImportError):
-            keys = {**keys, "agent_identities": [asyncssh.read_public_key(target.key_file)], "agent_path": ()}
-    return keys
+def _keys(
+    target: SshTarget, configured: HostConfig, in_agent: list[asyncssh.SSHKeyPair]
+) -> list[client_keys.ClientKey]:
+    """Return the keys to offer: the target's own, or else those of the configuration and the agent."""
+    if target.key_file is not None:
+        return client_keys.keys_of_file(target.key_file, in_agent)
+    # A gateway offers its default key even if the configuration names others.
+    files = [*configured.identity_files, *([Path(DEFAULT_KEY).expanduser()] if target.unattended else [])]
+    return client_keys.ordered_keys(files, in_agent, identities_only=configured.identities_only)
 
 
 def _pinned(host_key: str) -> list[asyncssh.SSHKey]:
@@ -244,27 +231,19 @@ def _check_mode(path: Path, where: str) -> None:
         raise HostUnreachable(f"{where}: others can read its key file {path}; chmod 600 {path}")
 
 
-def _key_of(path: Path) -> str | bytes:
-    """A private key for asyncssh: its path, or its text if the file has a byte order mark."""
-    data = path.read_bytes()
-    if data.startswith(b"PuTTY-User-Key-File"):
-        raise ValueError(f"{path} is a key of PuTTY; export it as an OpenSSH key (PuTTYgen, Conversions)")
-    return textfiles.decode(data).encode() if textfiles.is_marked(data) else str(path)
-
-
 def is_known(target: SshTarget) -> bool:
     """Whether there is a key that a host has to show."""
-    place = _configured(target)
+    configured = _configured(target)
+    place = configured.options
     port = place.port if place.port != PORT else None
-    trusted, authorities, _ = known_hosts.read(target.known_hosts).keys_of(
-        place.host_key_alias or place.host, port=port
-    )
+    known = known_hosts.read(target.known_hosts, *configured.known_hosts_files)
+    trusted, authorities, _ = known.keys_of(place.host_key_alias or place.host, port=port)
     return bool(target.host_key or trusted or authorities)
 
 
 def host_of(target: SshTarget) -> str:
     """The name or address that stands for a target in the configuration. Raises ValueError about a line of that."""
-    return str(_configured(target).host)
+    return str(_configured(target).options.host)
 
 
 async def shown_host_key(target: SshTarget) -> str:
@@ -273,10 +252,15 @@ async def shown_host_key(target: SshTarget) -> str:
 
     tunnel = None
     try:
-        configured = _configured(target)
+        configured = await asyncio.to_thread(_configured, target)
         tunnel = await _jump(target, configured)
         async with asyncio.timeout(CONNECT_S):
-            key = await asyncssh.get_server_host_key(target.address, options=configured, config=None, tunnel=tunnel)
+            key = await asyncssh.get_server_host_key(
+                configured.address,
+                options=configured.options,
+                config=None,
+                tunnel=cast("Any", tunnel),
+            )
     except HostUnreachable:
         raise
     except connection_errors() as error:

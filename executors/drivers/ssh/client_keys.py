@@ -1,0 +1,69 @@
+"""Selects the private keys that a login offers, and their order."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from executors.jobs import textfiles
+
+if TYPE_CHECKING:
+    import asyncssh
+
+    #: A key in the agent, or the path or text of a private key.
+    ClientKey = asyncssh.SSHKeyPair | str | bytes
+
+
+@contextlib.asynccontextmanager
+async def agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
+    """Yield the keys of an SSH agent, which can sign until the context ends; none if it does not respond."""
+    import asyncssh
+
+    async with contextlib.AsyncExitStack() as stack:
+        keys: list[asyncssh.SSHKeyPair] = []
+        if agent_path:
+            with contextlib.suppress(OSError, ValueError):
+                agent = await stack.enter_async_context(asyncssh.connect_agent(agent_path))
+                keys = list(await agent.get_keys())
+        yield keys
+
+
+def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[ClientKey]:
+    """Return the key of a file. If the agent holds it, the file may be encrypted or contain only the public key.
+
+    Raises ValueError and OSError.
+    """
+    import asyncssh
+
+    for public_file in (path, f"{path}.pub") if in_agent else ():
+        with contextlib.suppress(OSError, ValueError):
+            public_data = asyncssh.read_public_key(public_file).public_data
+            if held := [key for key in in_agent if key.key_public_data == public_data]:
+                with contextlib.suppress(OSError, ValueError):
+                    held[0].set_certificate(asyncssh.read_certificate(f"{path}-cert.pub"))
+                return [*held]
+    data = path.read_bytes()
+    if data.startswith(b"PuTTY-User-Key-File"):
+        raise ValueError(f"{path} is a key of PuTTY; export it as an OpenSSH key (PuTTYgen, Conversions)")
+    # asyncssh does not read a file with a byte order mark.
+    return [textfiles.decode(data).encode() if textfiles.is_marked(data) else str(path)]
+
+
+def ordered_keys(
+    files: Sequence[Path], in_agent: Sequence[asyncssh.SSHKeyPair], *, identities_only: bool
+) -> list[ClientKey]:
+    """Return the usable keys of the files, followed by the agent's other keys unless `identities_only` is set.
+
+    The order matters, because a server disconnects after a few wrong keys (six by default).
+    """
+    import asyncssh
+
+    keys: list[ClientKey] = []
+    for path in dict.fromkeys(files):
+        with contextlib.suppress(OSError, ValueError):
+            candidates = keys_of_file(path, in_agent)
+            asyncssh.load_keypairs(candidates, ignore_encrypted=True)
+            keys += candidates
+    return keys if identities_only else [*keys, *(key for key in in_agent if key not in keys)]

@@ -1,0 +1,54 @@
+"""Runs a `ProxyCommand` as the transport of an SSH connection.
+
+asyncssh's own implementation treats the command's standard error as part of the connection, so a message or a
+redirection there breaks the login.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+from collections.abc import Callable, Sequence
+
+
+class ProxyCommand:
+    """A tunnel for asyncssh that carries one connection. The command inherits standard error."""
+
+    def __init__(self, command: Sequence[str]) -> None:
+        self._command = command
+        self._process: subprocess.Popen[bytes] | None = None
+
+    async def create_connection(
+        self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int
+    ) -> tuple[asyncio.Transport, asyncio.Protocol]:
+        """Start the command, which already names the host and the port. Raises OSError."""
+        ours, theirs = socket.socketpair()
+        try:
+            with theirs:
+                self._start(theirs)
+            return await asyncio.get_running_loop().create_connection(protocol_factory, sock=ours)
+        except BaseException:
+            ours.close()
+            raise
+
+    def _start(self, stream: socket.socket) -> None:
+        self._process = subprocess.Popen(
+            self._command, stdin=stream.fileno(), stdout=stream.fileno(), start_new_session=True
+        )
+
+    def close(self) -> None:
+        """Terminate the command and its children."""
+        process, self._process = self._process, None
+        if process is not None:
+            with contextlib.suppress(OSError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+    abort = close
+
+    async def wait_closed(self) -> None:
+        """Return at once, because `close` waits for the command."""

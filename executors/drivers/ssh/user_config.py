@@ -1,0 +1,209 @@
+"""Resolves a host through the user's SSH configuration.
+
+OpenSSH does this itself (`ssh -G`), because asyncssh reads many valid files differently. asyncssh reads the file only
+where `ssh` is not installed or rejects it, for example for a byte order mark.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import pwd
+import re
+import socket
+import subprocess
+import tempfile
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from executors.drivers.ssh.address import PORT
+from executors.jobs import textfiles
+
+if TYPE_CHECKING:
+    import asyncssh
+
+#: `Match exec` runs the user's commands, which may use the network.
+RESOLVE_TIMEOUT_S = 60.0
+#: A comment after an option, which `ssh` accepts and asyncssh does not. Commands have no comments.
+_COMMENT = re.compile(
+    r"""^(?![ \t]*(?:proxy|remote)command)((?:"[^"\n]*"|[^"\n])*?)[ \t]#.*$""", re.MULTILINE | re.IGNORECASE
+)
+#: Host and user names are inserted into the shell commands of `ProxyCommand` and `Match exec`.
+_SHELL_SYNTAX = re.compile(r"""^-|[\x00-\x20'"`;&<>|(){}]|\$.|\\$""")
+#: Options in the output of `ssh -G` that asyncssh interprets like OpenSSH.
+_PASSED_ON = ("addressfamily", "bindaddress", "ciphers", "hostkeyalias", "kexalgorithms", "macs", "pkcs11provider")
+_DEFAULT_KEYS = ("~/.ssh/id_rsa", "~/.ssh/id_ecdsa", "~/.ssh/id_ed25519")
+
+
+@dataclass(frozen=True, slots=True)
+class HostConfig:
+    """What the configuration specifies for one host."""
+
+    #: The host name, port, user and algorithms.
+    options: asyncssh.SSHClientConnectionOptions
+    #: The host to pass to asyncssh together with `options`.
+    address: str
+    #: Jump hosts, in the format of `ssh -J`.
+    jump: str
+    #: The arguments of the `ProxyCommand`; empty without one.
+    proxy_command: tuple[str, ...]
+    identity_files: tuple[Path, ...]
+    certificate_files: tuple[Path, ...]
+    identities_only: bool
+    #: The socket of the SSH agent; empty without one.
+    agent_path: str
+    known_hosts_files: tuple[Path, ...]
+
+
+def resolve(address: str, port: int, user: str, config: Path | None) -> HostConfig:
+    """Return the configuration of a host. A user, and a port other than 22, override the file.
+
+    Without `config` only defaults apply. Raises ValueError for an invalid name or line, and OSError.
+    """
+    if config is None:
+        return _with_asyncssh(address, port, user, "")
+    for name in (address, user):
+        if _SHELL_SYNTAX.search(name):
+            raise ValueError(f"{name!r} is not a valid host or user name; remove spaces and shell characters from it")
+    if values := _ask_openssh(address, port, user, config):
+        return _from_openssh(address, values)
+    text = _COMMENT.sub(r"\1", textfiles.decode(config.read_bytes(), "replace")) if config.exists() else ""
+    return _with_asyncssh(address, port if port != PORT else (), user, text, config)
+
+
+def _ask_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
+    """Return the values of each option; nothing if `ssh` is missing or fails."""
+    command = ["ssh", "-G", *(["-p", str(port)] if port != PORT else []), *(["-l", user] if user else [])]
+    # -F also turns off /etc/ssh/ssh_config, so it is given only for a file that `ssh` would not read by itself.
+    if not _is_default(config):
+        command += ["-F", str(config) if config.exists() else os.devnull]
+    try:
+        result = subprocess.run(
+            [*command, "--", address],
+            env={**os.environ, "SHELL": _shell()},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=RESOLVE_TIMEOUT_S,
+            check=True,
+        )
+    except subprocess.TimeoutExpired:
+        raise ValueError(f"`ssh -G {address}` did not finish; check the `Match exec` commands in {config}") from None
+    except (OSError, subprocess.CalledProcessError):
+        return {}
+    values = defaultdict(list)
+    for line in os.fsdecode(result.stdout).split("\n"):
+        name, _, value = line.partition(" ")
+        values[name].append(value)
+    return dict(values) if "hostname" in values else {}
+
+
+def _is_default(config: Path) -> bool:
+    """Return whether `ssh` reads this file by default. It takes the home directory from the user database."""
+    try:
+        return config == Path(pwd.getpwuid(os.getuid()).pw_dir, ".ssh", "config")
+    except KeyError:
+        return False
+
+
+def _from_openssh(alias: str, values: Mapping[str, Sequence[str]]) -> HostConfig:
+    def value_of(name: str) -> str:
+        value = values.get(name, [""])[0]
+        return "" if value == "none" else value
+
+    host, port, user = value_of("hostname"), value_of("port"), value_of("user")
+    local_host = socket.gethostname()
+    tokens = {
+        "%": "%",
+        "d": os.path.expanduser("~"),  # noqa: PTH111 - does not raise for a user without a home directory
+        "h": host,
+        "i": str(os.getuid()),
+        "k": value_of("hostkeyalias") or alias,
+        "L": local_host.partition(".")[0],
+        "l": local_host,
+        "n": alias,
+        "p": port,
+        "r": user,
+        "u": getpass.getuser(),
+    }
+
+    def expand(text: str) -> str:
+        return re.sub(r"%(.)", lambda match: tokens.get(match[1], match[0]), text)
+
+    def paths(texts: Sequence[str]) -> tuple[Path, ...]:
+        return _paths([os.path.expandvars(expand(text)) for text in texts])
+
+    proxy = value_of("proxycommand")
+    options = _options(
+        "".join(f"{name} {value_of(name)}\n" for name in _PASSED_ON if value_of(name)),
+        host=host,
+        port=int(port),
+        username=user,
+        env=list(values.get("setenv", ())),
+        send_env=list(values.get("sendenv", ())),
+    )
+    # The files are printed on one line without quotes, and a path may contain spaces.
+    known_hosts = re.split(r" (?=[/~])", f"{value_of('userknownhostsfile')} {value_of('globalknownhostsfile')}".strip())
+    return HostConfig(
+        options=options,
+        address=host,
+        jump=value_of("proxyjump"),
+        proxy_command=(_shell(), "-c", f"exec {expand(proxy)}") if proxy else (),
+        identity_files=paths(values.get("identityfile", ())),
+        certificate_files=paths(values.get("certificatefile", ())),
+        identities_only=value_of("identitiesonly") == "yes",
+        agent_path=_agent_path(values.get("identityagent", [""])[0]),
+        known_hosts_files=_paths(known_hosts),
+    )
+
+
+def _with_asyncssh(address: str, port: int | tuple[()], user: str, text: str, source: Path | None = None) -> HostConfig:
+    options = _options(text, source, host=address, port=port, username=user or ())
+    parsed: Any = options.config
+    return HostConfig(
+        options=options,
+        address=address,
+        jump=str(options.tunnel or ""),
+        proxy_command=tuple(options.proxy_command or ()),
+        identity_files=_paths(parsed.get("IdentityFile") or _DEFAULT_KEYS),
+        certificate_files=_paths(parsed.get("CertificateFile") or ()),
+        identities_only=bool(parsed.get("IdentitiesOnly")),
+        agent_path=_agent_path(parsed.get("IdentityAgent", "SSH_AUTH_SOCK") or "none"),
+        known_hosts_files=_paths(parsed.get("UserKnownHostsFile") or ()),
+    )
+
+
+def _options(text: str, source: Path | None = None, **arguments: Any) -> asyncssh.SSHClientConnectionOptions:
+    """Return asyncssh's options for the text of a configuration. Errors name `source` as its file."""
+    import asyncssh  # only nodes with SSH hosts load it
+
+    if not text:
+        # An empty tuple instead of the list would mean the default file.
+        return asyncssh.SSHClientConnectionOptions(config=[], client_keys=None, **arguments)
+    with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
+        file.write(text)
+        file.flush()
+        try:
+            return asyncssh.SSHClientConnectionOptions(config=[file.name], client_keys=None, **arguments)
+        except ValueError as error:
+            raise ValueError(str(error).replace(file.name, str(source or "ssh -G"))) from None
+
+
+def _paths(texts: Sequence[str]) -> tuple[Path, ...]:
+    """Return those of the paths that are readable files. As with `ssh`, the others are ignored."""
+    paths = [os.path.expanduser(text) for text in texts]  # noqa: PTH111
+    return tuple(Path(path) for path in paths if os.access(path, os.R_OK) and Path(path).is_file())
+
+
+def _shell() -> str:
+    """Return the user's shell, as `ssh` does. The account of a service has none that runs commands."""
+    shell = os.environ.get("SHELL", "")
+    return "/bin/sh" if Path(shell).name in ("", "nologin", "false") else shell
+
+
+def _agent_path(identity_agent: str) -> str:
+    if identity_agent in ("", "SSH_AUTH_SOCK"):
+        return os.environ.get("SSH_AUTH_SOCK", "")
+    return "" if identity_agent == "none" else os.path.expanduser(os.path.expandvars(identity_agent))  # noqa: PTH111
