@@ -19,14 +19,14 @@ from executors.storage.disk_errors import trouble_behind, trouble_with
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.config.members import NODE_ID_FILE, SettingsError, store_id
-from ringrift_cluster.node import interpreter_tuning, log_format
+from ringrift_cluster.node import address_wait, interpreter_tuning, log_format
 from ringrift_cluster.node.disk_wait import wait_for_disk
 from ringrift_cluster.node.file_permissions import make_private
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
 from ringrift_cluster.node.node import Node, SetupError
 from ringrift_cluster.node.role import NodeRole, archive_log, role_at_start
 from ringrift_cluster.raft import recovery
-from ringrift_cluster.raft.errors import RaftError, Removed
+from ringrift_cluster.raft.errors import PortTaken, RaftError, Removed
 from ringrift_cluster.security.tls import TlsError
 from statemachine.replica import ReplicaError
 
@@ -38,7 +38,7 @@ def serve(config: NodeConfig) -> int:
     log_format.configure(config.node_id, config.log_level)
     interpreter_tuning.tune()
     try:
-        left = _run(config)
+        left = _run_with_address(config)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
@@ -53,10 +53,26 @@ class Exit(NamedTuple):
     restart: bool
 
 
+def _run_with_address(config: NodeConfig) -> Exit:
+    """Run the node; if an address that it had before is missing, wait for it and restart."""
+    has_listened = address_wait.has_listened(config, has_run=_has_run(config.data_dir))
+    try:
+        return _run(config)
+    except (SetupError, PortTaken) as error:
+        if not address_wait.is_missing_address(error.__cause__):
+            raise
+        if not has_listened:
+            address_wait.record_bind(config, worked=False)
+            raise
+        reason, is_raft = str(error), isinstance(error, PortTaken)
+    return Exit(0, restart=asyncio.run(address_wait.wait_for_address(config, reason, all_addresses=is_raft)))
+
+
 def _run(config: NodeConfig) -> Exit:
     """Run the node until it leaves; when its disk cannot be used, begin anew once it can."""
     try:
         with _data_dir(config), _listener(config) as listener:
+            address_wait.record_bind(config, worked=True)
             return asyncio.run(_serve(config, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
         trouble = trouble_behind(error, config.data_dir)
@@ -136,10 +152,10 @@ def _listener(config: NodeConfig) -> Iterator[socket.socket]:
             listener.listen(BACKLOG)
         except (OSError, UnicodeError) as error:
             reason = getattr(error, "strerror", None) or "it is no address"
-            raise SetupError(
-                f"port {config.port} on {config.bind} cannot be listened on ({reason}); "
-                "end what uses it, or give another --port or --bind"
-            ) from error
+            fix = "end what uses it, or give another --port or --bind"
+            if address_wait.is_missing_address(error):
+                fix = "--bind must be an address or name of this machine (`ip address` lists them)"
+            raise SetupError(f"port {config.port} on {config.bind} cannot be listened on ({reason}); {fix}") from error
         listener.setblocking(False)
         yield listener
 

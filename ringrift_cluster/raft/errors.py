@@ -15,7 +15,7 @@ class RaftError(Exception):
 
 
 class PortTaken(RaftError):  # noqa: N818
-    """Another process listens on the raft address."""
+    """Another process listens on the raft address, or this machine does not have the address."""
 
 
 class DataDirLocked(RaftError):  # noqa: N818

@@ -178,7 +178,12 @@ class Transport:
         try:
             await self._listen(host, port)
         except OSError as error:
-            if error.errno not in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES):
+            if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
+                raise PortTaken(
+                    f"the raft address {self._bind} of {self._node_id} is not an address of this machine "
+                    f"({error.strerror}); check --bind"
+                ) from error
+            if error.errno not in (errno.EADDRINUSE, errno.EACCES):
                 raise
             raise PortTaken(
                 f"the raft address {self._bind} of {self._node_id} cannot be used ({error.strerror}); "

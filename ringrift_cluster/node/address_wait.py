@@ -1,0 +1,94 @@
+"""Waits for the address that a node listens on, which after a reboot may appear later than the node starts.
+
+A user's systemd cannot wait for the network, and VPN addresses and DNS names appear later still. An address counts as
+late, and not as wrong, if the node has listened on it before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import signal
+import socket
+import sys
+
+from ringrift_cluster.config.derived_config import NodeConfig
+from ringrift_cluster.node.lifecycle import NodeShutdown, on_hangup, watch_parent
+
+log = logging.getLogger("ringrift.node")
+
+#: The file in the data directory with the last value of `bind` that worked; empty if none has.
+LAST_BIND_FILE = "last-bind"
+RETRY_S = 1.0
+#: The reason for the wait is logged again after this many attempts.
+LOG_EVERY = 60
+
+
+def is_missing_address(error: BaseException | None) -> bool:
+    """Return whether an error says that this machine does not have an address, or cannot resolve a name."""
+    return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL)
+
+
+def has_listened(config: NodeConfig, *, has_run: bool) -> bool:
+    """Return whether the node has listened on its `bind` before. `has_run`: it has used the data directory."""
+    try:
+        return (config.data_dir / LAST_BIND_FILE).read_bytes() == config.bind.encode(errors="replace")
+    except OSError:
+        # Releases up to 0.3.0 did not write the file.
+        return has_run
+
+
+def record_bind(config: NodeConfig, *, worked: bool) -> None:
+    """Record the result of an attempt to listen. A failure does not replace an address that worked."""
+    path = config.data_dir / LAST_BIND_FILE
+    # A disk that cannot be written is reported by the parts of the node that depend on it.
+    with contextlib.suppress(OSError):
+        if not worked:
+            path.touch(0o600)
+        elif not has_listened(config, has_run=False):
+            draft = path.with_suffix(".new")
+            draft.touch(0o600)
+            draft.write_bytes(config.bind.encode(errors="replace"))
+            draft.replace(path)
+
+
+async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bool) -> bool:
+    """Wait until the node can listen on its `bind`; return False if it was told to stop first.
+
+    `all_addresses`: every address of the name is needed, as for the Raft listener.
+    """
+    message = (
+        f"{reason}. The node has listened on {config.bind} before, so it waits for that address; if the address has "
+        "changed, stop the node and correct the setting `bind`"
+    )
+    shutdown = NodeShutdown(stop_jobs=False)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, shutdown.on_signal, number)
+    parent = asyncio.create_task(watch_parent(shutdown, config.exit_with_parent), name="parent")
+    sys.stderr.write(f"ringrift-node: {message}\n")
+    attempts = 0
+    with on_hangup(lambda: None):
+        while not shutdown.begun():
+            if attempts % LOG_EVERY == 0:
+                log.error("event=address_missing detail=%s", message)
+            attempts += 1
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(shutdown.wait(), RETRY_S)
+            if await asyncio.to_thread(_has_address, config.bind, all_addresses):
+                break
+    parent.cancel()
+    return not shutdown.begun()
+
+
+def _has_address(bind: str, all_addresses: bool) -> bool:
+    family = socket.AF_UNSPEC if all_addresses else socket.AF_INET6 if ":" in bind else socket.AF_INET
+    try:
+        addresses = socket.getaddrinfo(bind, 0, family, socket.SOCK_STREAM)
+        for address_family, kind, _, _, address in addresses if all_addresses else addresses[:1]:
+            with socket.socket(address_family, kind) as probe:
+                probe.bind(address)
+    except OSError as error:
+        return not is_missing_address(error)
+    return True

@@ -1,0 +1,108 @@
+"""A node waits for an address that it had before, and refuses one that it never had."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ringrift_cluster.node import address_wait, process
+from ringrift_cluster.node.node import SetupError
+from ringrift_cluster.raft.errors import PortTaken
+
+ERRORS = [OSError(errno.EADDRNOTAVAIL, "not available"), socket.gaierror(socket.EAI_AGAIN, "try again")]
+
+
+class Network:
+    """Makes the next `failures` attempts to bind a socket fail."""
+
+    def __init__(self) -> None:
+        self.failures = 0
+        self.error = ERRORS[0]
+        self.on_failure: Callable[[], None] = lambda: None
+
+
+@pytest.fixture
+def network(monkeypatch: pytest.MonkeyPatch) -> Network:
+    simulated, real_bind = Network(), socket.socket.bind
+
+    def bind(self: socket.socket, address: Any) -> None:
+        if simulated.failures:
+            simulated.failures -= 1
+            simulated.on_failure()
+            raise simulated.error
+        real_bind(self, address)
+
+    async def serve(config: object, listener: socket.socket) -> process.Exit:
+        return process.Exit(0, restart=False)
+
+    monkeypatch.setattr(socket.socket, "bind", bind)
+    monkeypatch.setattr(process, "_serve", serve)
+    monkeypatch.setattr(address_wait, "RETRY_S", 0.001)
+    return simulated
+
+
+def start(data_dir: Path, bind: str = "127.0.0.1") -> process.Exit:
+    config: Any = SimpleNamespace(data_dir=data_dir, node_id="a", bind=bind, port=0, exit_with_parent=0)
+    hangup_handler = signal.getsignal(signal.SIGHUP)
+    try:
+        return process._run_with_address(config)
+    finally:
+        signal.signal(signal.SIGHUP, hangup_handler)
+
+
+@pytest.mark.parametrize("error", ERRORS)
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_late_address_is_waited_for(network: Network, tmp_path: Path, error: OSError, is_upgraded: bool) -> None:
+    assert not start(tmp_path).restart
+    if is_upgraded:
+        (tmp_path / address_wait.LAST_BIND_FILE).unlink()
+    network.failures, network.error = 30, error
+    assert start(tmp_path).restart
+    assert network.failures == 0
+
+
+def test_a_late_raft_address_is_waited_for(network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def serve(config: object, listener: socket.socket) -> process.Exit:
+        network.failures = 3
+        raise PortTaken("no address") from network.error
+
+    start(tmp_path)
+    monkeypatch.setattr(process, "_serve", serve)
+    assert start(tmp_path).restart
+    assert network.failures == 0
+
+
+@pytest.mark.parametrize("error", ERRORS)
+def test_an_address_that_never_worked_is_refused_each_time(network: Network, tmp_path: Path, error: OSError) -> None:
+    network.error = error
+    for bind in ("127.0.0.1", "127.0.0.2"):
+        for _ in range(2):
+            network.failures = 1
+            with pytest.raises(SetupError, match="--bind"):
+                start(tmp_path, bind)
+        assert not start(tmp_path).restart
+
+
+def test_a_taken_port_is_not_waited_for(network: Network, tmp_path: Path) -> None:
+    start(tmp_path)
+    network.failures, network.error = 1, OSError(errno.EADDRINUSE, "in use")
+    with pytest.raises(SetupError):
+        start(tmp_path)
+
+
+def test_a_signal_ends_the_wait(network: Network, tmp_path: Path) -> None:
+    def terminate_once() -> None:
+        if network.failures == -3:
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    start(tmp_path)
+    network.failures, network.on_failure = -1, terminate_once
+    assert start(tmp_path) == process.Exit(0, restart=False)
