@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import datetime as dt
 import os
-from collections.abc import Iterable
+import shlex
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -25,6 +26,8 @@ from ringrift_cluster.security.certs import (
     CertificateInfo,
     KeyPair,
     RevocationReason,
+    for_browsers,
+    hosts_not_permitted,
     issue,
     make_authority,
     read_certificate,
@@ -144,6 +147,7 @@ def issue_one(
         raise fail(f"{AUTHORITY} is the authority itself; give the node another id.", EXIT_USAGE)
     _refuse_existing(directory, node_id, f"renew it with: certs renew {node_id}")
     emit([issue_files(directory, node_id, voter, tuple(host or ()), days)], as_json, _certificate_lines)
+    _warn_if_browsers_refuse(directory, host or [])
 
 
 def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int) -> Shown:
@@ -164,6 +168,7 @@ def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ..
 def renew(
     node_id: Annotated[str, Argument(help="The node's id.")],
     directory: Directory = Path("certs"),
+    host: Annotated[list[str] | None, Option("--host", help="A host name or address to add; may be repeated.")] = None,
     days: Days = 365,
     as_json: Json = False,
 ) -> None:
@@ -178,8 +183,56 @@ def renew(
             " another --dir.",
             EXIT_USAGE,
         )
-    hosts = tuple(host for host in old.hosts if host not in LOCAL)
+    hosts = tuple(name for name in (*old.hosts, *(host or ())) if name not in LOCAL)
     emit([issue_files(directory, node_id, old.voter, hosts, days)], as_json, _certificate_lines)
+    _warn_if_browsers_refuse(directory, hosts)
+
+
+class BrowserAuthority(Struct, frozen=True):
+    """The certificate for browsers that was written, and the hosts for which it is valid."""
+
+    file: str
+    hosts: list[str]
+
+
+@app.command("browser")
+def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None:
+    """Renew the authority certificate for browsers, so that it covers the hosts of all nodes.
+
+    It is valid only for the hosts in certificates that are neither expired nor revoked. Import it again afterwards.
+    """
+    authority, revoked = read_pair(directory, AUTHORITY), _revoked_serials(directory)
+    # A node may still present a certificate that was replaced here.
+    issued = _read_all([*directory.glob("*.crt"), *directory.glob(f"{ISSUED}/*.crt")], revoked)
+    valid = [cert.facts for cert in issued if cert.facts.node_id and not cert.revoked and cert.facts.days_left >= 0]
+    hosts = sorted({host for facts in valid for host in facts.hosts}.union(LOCAL))
+    path = _browser_file(directory)
+    try:
+        write_files((path, for_browsers(authority, hosts, _now()), 0o644))
+    except CertificateError as error:
+        raise fail(f"{directory}: {error}.", EXIT_USAGE) from error
+    lines = [
+        f"{path} is valid for {' '.join(hosts)}",
+        "import it into the browser as an authority, in place of the old",
+    ]
+    emit(BrowserAuthority(str(path), hosts), as_json, lambda _: lines)
+
+
+def _browser_file(directory: Path) -> Path:
+    """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
+    own = own_cluster()
+    return own.browser_ca if own and own.certs.resolve() == directory.resolve() else directory / "browser.pem"
+
+
+def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
+    path = _browser_file(directory)
+    with suppress(OSError, CertificateError):
+        if missing := hosts_not_permitted(path.read_bytes(), hosts):
+            click.echo(
+                f"ringrift-node: {path} does not cover {' '.join(missing)}, so browsers will refuse this certificate; "
+                f"run `ringrift-node certs browser --dir {shlex.quote(str(directory))}` and import the file again.",
+                err=True,
+            )
 
 
 class WrittenList(Struct, frozen=True):
@@ -260,11 +313,7 @@ def show(
 
     Without files: all of --dir, and replaced ones that are revoked.
     """
-    listed = _list_of(directory / f"{AUTHORITY}.crl")
-    try:
-        over = serials(listed) if listed is not None else frozenset()
-    except CertificateError as error:
-        raise fail(f"{directory / AUTHORITY}.crl: {error}.", EXIT_USAGE) from error
+    over = _revoked_serials(directory)
     shown = _read_all(files or sorted(directory.glob("*.crt")), over)
     if not files:
         present = {one.facts.serial for one in shown}
@@ -273,6 +322,14 @@ def show(
         if not shown:
             raise fail(f"{directory} holds no certificates; `ringrift-node certs init` makes an authority.", EXIT_USAGE)
     emit(shown, as_json, _certificate_lines)
+
+
+def _revoked_serials(directory: Path) -> frozenset[int]:
+    listed = _list_of(directory / f"{AUTHORITY}.crl")
+    try:
+        return serials(listed) if listed is not None else frozenset()
+    except CertificateError as error:
+        raise fail(f"{directory / AUTHORITY}.crl: {error}.", EXIT_USAGE) from error
 
 
 def _read_all(files: Iterable[Path], over: frozenset[int]) -> list[Shown]:

@@ -106,9 +106,20 @@ def for_browsers(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> 
     return cert.public_bytes(serialization.Encoding.PEM)
 
 
+def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[str]:
+    """Return the hosts that a certificate from `for_browsers` does not list. Raises CertificateError.
+
+    Browsers refuse a certificate under all of its names if one of them is not permitted (RFC 5280, 4.2.1.10).
+    """
+    for extension in _load(browser_authority).extensions:
+        if isinstance(extension.value, x509.NameConstraints):
+            return [host for host in hosts if _subtree(host) not in (extension.value.permitted_subtrees or ())]
+    return []
+
+
 def _subtree(host: str) -> x509.GeneralName:
     """A host as the only one of its kind that is allowed, but for those below its name."""
-    name = _host(host)
+    name = _host(host.removeprefix("*."))
     return x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
 
 

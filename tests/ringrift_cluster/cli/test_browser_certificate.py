@@ -1,0 +1,45 @@
+"""The authority certificate for browsers follows the certificates of the nodes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ringrift_cluster.cli import certs
+from ringrift_cluster.client.defaults import OwnCluster
+from tests.ringrift_cluster.security.test_tls import shakes_hands
+
+
+@pytest.mark.parametrize("is_own_cluster", [True, False])
+def test_renewal_covers_new_hosts_and_drops_revoked_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], is_own_cluster: bool
+) -> None:
+    monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
+    own = OwnCluster.here()
+    own.keep_addresses(["https://10.0.0.1:8770"])
+    directory = own.certs if is_own_cluster else tmp_path / "other"
+    browser_file = own.browser_ca if is_own_cluster else directory / "browser.pem"
+
+    def is_trusted(node: str, host: str) -> bool:
+        return shakes_hands(browser_file.read_bytes(), certs.read_pair(directory, node), host, tmp_path)
+
+    certs.init(directory)
+    certs.issue_one("a", ["10.0.0.1"], True, directory)
+    certs.browser(directory)
+    certs.renew("a", directory)
+    assert is_trusted("a", "10.0.0.1")
+    assert not capsys.readouterr().err
+
+    certs.renew("a", directory, ["a.example"])
+    certs.issue_one("gpu", ["*.gpu.example"], False, directory)
+    assert capsys.readouterr().err.count("certs browser") == 2
+    assert not is_trusted("a", "10.0.0.1")
+    certs.browser(directory)
+    assert is_trusted("a", "10.0.0.1")
+    assert is_trusted("a", "a.example")
+    assert is_trusted("gpu", "one.gpu.example")
+
+    certs.revoke_one("gpu", directory=directory)
+    certs.browser(directory)
+    assert not is_trusted("gpu", "one.gpu.example")
