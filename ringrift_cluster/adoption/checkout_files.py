@@ -1,4 +1,4 @@
-"""The files of a checkout that travel to other machines: all that git does not ignore, and no more."""
+"""The files of a checkout that travel to other machines: all that git does not ignore, except for secrets."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
-from fnmatch import fnmatchcase
 from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
 from executors.jobs import textfiles
 from executors.storage.packed_tree import leads_out
+from ringrift_cluster.adoption import packing_rules
 from ringrift_cluster.adoption.project import BadProject
 
 #: what the files of a version may have together
 MAX_BYTES = 500_000_000
 #: untracked files and folders that stay at home, whether or not somebody had git ignore them: each machine makes its
-#: own, and secrets are no code
-STAY = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox", ".env")
+#: own
+STAY = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox")
 #: with these git tells a hook which repository it is of, and a submodule is another one
 _OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_PREFIX")
 
@@ -36,23 +36,35 @@ class CheckoutFiles(Struct, frozen=True):
     empty: tuple[str, ...] = ()
     #: links that lead out of the root, of which no other machine has the end
     outward: tuple[str, ...] = ()
+    #: those of `paths` that git does not track; empty without git
+    untracked: tuple[str, ...] = ()
+    #: sentences about secrets and virtual environments that were left out or are packed
+    notices: tuple[str, ...] = ()
 
 
 def find(root: Path) -> CheckoutFiles:
-    """Raises BadProject when git fails, and when the files are too large."""
+    """List the files to pack. Raises OSError, and BadProject if git fails, or for tracked secrets or too much data."""
     in_git = any((place / ".git").exists() for place in (root, *root.parents))
     listed = list(_listed(root)) if in_git else []
-    if listed:
+    if uses_git := bool(listed):
         commit = _git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
         clean = not _git(root, "status", "--porcelain", "--", ".")
+        tracked = set(_listed(root, untracked=False))
     else:  # also a folder that lies in somebody's repository and is ignored there
-        listed, commit, clean = list(_walked(root)), "", True
+        listed, commit, clean, tracked = list(_walked(root)), "", True, set()
     empty = tuple(path for path in listed if path.endswith("/"))
-    paths = tuple(dict.fromkeys(path for path in listed if not path.endswith("/")))  # git names a conflict thrice
+    rules = packing_rules.read(root)
+    # git names a conflict thrice
+    paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
+    paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
     outward = tuple(path for path in paths if (root / path).is_symlink() and leads_out(root, root / path))
-    paths = tuple(path for path in paths if path not in outward)
+    paths = [path for path in paths if path not in outward]
     _refuse_large(root, {path: (root / path).lstat().st_size for path in paths})
-    return CheckoutFiles(root, paths, commit, clean, empty, outward)
+    paths, secrets = packing_rules.without_secrets(root, paths, tracked, rules)
+    untracked = tuple(path for path in paths if path not in tracked) if uses_git else ()
+    return CheckoutFiles(
+        root, tuple(paths), commit, clean and not untracked, empty, outward, untracked, (*environments, *secrets)
+    )
 
 
 def commit_called(folder: Path, name: str) -> str:
@@ -63,16 +75,16 @@ def commit_called(folder: Path, name: str) -> str:
         return ""
 
 
-def _listed(root: Path) -> Iterator[str]:
+def _listed(root: Path, *, untracked: bool = True) -> Iterator[str]:
     """What git lists in a work tree and in those below it. A submodule without files ends with a slash."""
-    excludes = [f"--exclude={pattern}" for pattern in STAY]
-    found = _git(root, "ls-files", "-z", "--cached", "--others", "--exclude-standard", *excludes)
+    others = ["--others", "--exclude-standard", *(f"--exclude={pattern}" for pattern in STAY)] if untracked else []
+    found = _git(root, "ls-files", "-z", "--cached", *others)
     for path in filter(None, found.split("\0")):
         place = root / path
         if place.is_symlink() or place.is_file():
             yield path
         elif (place / ".git").exists():
-            yield from (f"{path.rstrip('/')}/{below}" for below in _listed(place))
+            yield from (f"{path.rstrip('/')}/{below}" for below in _listed(place, untracked=untracked))
         elif place.is_dir():
             yield f"{path.rstrip('/')}/"
 
@@ -98,10 +110,7 @@ def _walked(root: Path) -> Iterator[str]:
     patterns = [*STAY, ".git", *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!")]
 
     def stays(path: PurePosixPath) -> bool:
-        return any(
-            fnmatchcase(str(path), pattern.lstrip("/")) if "/" in pattern else fnmatchcase(path.name, pattern)
-            for pattern in patterns
-        )
+        return packing_rules.matches(path, patterns)
 
     for folder, folders, names in os.walk(root):
         below = PurePosixPath(folder).relative_to(root)

@@ -16,7 +16,7 @@ from executors.jobs.templates import list_prefixes
 from executors.storage import packed_tree
 from executors.storage.durable_files import sha256_of
 from executors.storage.packed_tree import BadTree
-from ringrift_cluster.adoption import checkout_files
+from ringrift_cluster.adoption import checkout_files, packing_rules
 from ringrift_cluster.adoption.project import FILE, BadProject, Project
 from ringrift_cluster.adoption.stage_trials import StageResult
 from statemachine.program_templates import Template
@@ -29,7 +29,7 @@ _PATH = re.compile(r"[\w./+-]+")
 class PackedVersion(Struct, frozen=True):
     version: ProjectVersion
     file: Path
-    #: what it lacks, in sentences
+    #: sentences about files that were left out, and about packed files that the user may not expect
     notes: tuple[str, ...]
 
 
@@ -55,6 +55,9 @@ def pack(found: Project, place: Path) -> PackedVersion:
     )
     notes = [f"{path} is a submodule without files; `git submodule update --init` gets them" for path in files.empty]
     notes += [f"{path} is a link out of the checkout, and does not travel" for path in files.outward]
+    notes += files.notices
+    if files.untracked:
+        notes.append(f"packed, although git does not track them: {packing_rules.some_of(files.untracked)}")
     return PackedVersion(version, packed, tuple(notes))
 
 
@@ -119,7 +122,10 @@ def forgotten(said: str, checkout: Path, copy: Path) -> str:
     for word in _PATH.findall(said):
         for path in _ends(word.strip(".")):
             if (checkout / path).exists() and not (copy / path).exists():
-                return f"{path} is in {checkout}, but does not travel: git ignores it, or it is a link out of there\n"
+                return (
+                    f"{path} is in {checkout}, but does not travel: git ignores it, or it is a link out of there, or "
+                    f"it looks like a secret. The line `!{path}` in {packing_rules.FILE} packs a file regardless\n"
+                )
     return ""
 
 

@@ -85,7 +85,7 @@ def test_a_build_that_fails_or_makes_no_python_is_refused(checkout: Path, tmp_pa
     write(checkout, project.FILE, text=FILE)
     (checkout / "out").symlink_to("/tmp")
     packed = code_versions.pack(project.find(checkout, ""), tmp_path)
-    assert packed.notes == ("out is a link out of the checkout, and does not travel",)
+    assert "out is a link out of the checkout, and does not travel" in packed.notes
 
 
 def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_path: Path, monkeypatch) -> None:
