@@ -25,6 +25,14 @@ INITIAL = "initial."
 
 def changed(config: str, changes: Mapping[str, str]) -> str:
     """The text of a config with some fields changed. Raises ValueError with a sentence when one cannot be."""
+    try:
+        return _changed(config, changes)
+    except RecursionError:
+        # The same refusal as from `settings_of` on a replica that has enough stack left to decode the change.
+        raise ValueError(f"setting config/branch: it is nested more than {setting_texts.MAX_DEPTH} deep") from None
+
+
+def _changed(config: str, changes: Mapping[str, str]) -> str:
     value = msgspec.json.decode(config)
     for path, text in changes.items():
         *steps, last = path.split(".")

@@ -104,7 +104,8 @@ def run(
         if report.exit_code:
             raise NotShown(report.error)
         printed = trial.folder.path / "stdout.log"
-        if printed.stat().st_size > MAX_BYTES:
+        # The shim truncates a log that grows too long, and keeps a part of it in a second file.
+        if printed.stat().st_size > MAX_BYTES or printed.with_name("stdout.log.1").exists():
             raise NotShown(f"its program printed more than {MAX_BYTES >> 20} MiB")
         return positions.read(printed.read_bytes())
     except (TrialError, NoPositions, OSError) as error:

@@ -105,12 +105,15 @@ def count_axis(path: Path, array: str) -> int:
 
 def _shape(head: bytes) -> tuple[int, ...]:
     """The shape in an NPY header: magic, version, length, a Python dict as text."""
-    if head[:6] != b"\x93NUMPY":
+    if head[:6] != b"\x93NUMPY" or len(head) < 8:
         raise ValueError("an array without NumPy's magic bytes")
     width = 2 if head[6] == 1 else 4
     length = int.from_bytes(head[8 : 8 + width], "little")
     text = head[8 + width : 8 + width + length].decode("latin-1")
-    shape = ast.literal_eval(text.strip()).get("shape")
+    try:
+        shape = ast.literal_eval(text.strip()).get("shape")
+    except (RecursionError, MemoryError, TypeError, AttributeError):  # the parser raises MemoryError for deep nesting
+        raise ValueError("an array whose header is not a plain dictionary") from None
     if not isinstance(shape, tuple) or not all(isinstance(n, int) and n >= 0 for n in shape):
         raise ValueError("an array without a shape")
     return shape
@@ -123,10 +126,11 @@ def read_number(path: Path, key: str) -> int:
     if len(raw) > MAX_JSON_BYTES:
         raise Uncountable(f"it is larger than the {MAX_JSON_BYTES} bytes that are read")
     try:
-        value = json.loads(raw)
+        numbers = {where: n for where, n in _numbers(json.loads(raw), "") if where == key or where.endswith(f".{key}")}
     except ValueError as error:
         raise Uncountable(f"it is no JSON: {error}") from error
-    numbers = {where: n for where, n in _numbers(value, "") if where == key or where.endswith(f".{key}")}
+    except RecursionError:
+        raise Uncountable("its JSON is nested too deeply") from None
     depth = min((where.count(".") for where in numbers), default=0)
     highest = [where for where in numbers if where.count(".") == depth]
     if not highest:

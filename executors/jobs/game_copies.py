@@ -26,6 +26,7 @@ MOVES = "moves"
 MAX_ITEMS = 5_000
 #: fields of a move that differ between equal ones
 _VOLATILE = re.compile(r"^(?i:id)$|_id$|Id$|(?i:uuid|time)|^date|_at$|At$|_ms$|Ms$")
+_TOO_DEEP = "its JSON is nested too deeply"
 
 
 def games_of(path: Path, where: str) -> Iterator[bytes]:
@@ -37,7 +38,11 @@ def games_of(path: Path, where: str) -> Iterator[bytes]:
     with path.open("rb") as file:
         for line in file:
             if line.strip():
-                yield digest(json.loads(line)[where])
+                try:
+                    game = json.loads(line)
+                except RecursionError:
+                    raise ValueError(_TOO_DEEP) from None
+                yield digest(game[where])
 
 
 def in_database(database: sqlite3.Connection, where: str, chosen: str = "") -> Iterator[bytes]:
@@ -46,7 +51,12 @@ def in_database(database: sqlite3.Connection, where: str, chosen: str = "") -> I
     only = f"WHERE {game} IN ({chosen})" if chosen else ""
     rows = database.execute(f"SELECT {game}, {move} FROM {table} {only} ORDER BY {game}, rowid")  # noqa: S608 - quoted
     for _, moves in groupby(rows, key=lambda row: row[0]):
-        yield digest([_loaded(text) for _, text in moves])
+        texts = [text for _, text in moves]
+        try:
+            game_digest = digest([_loaded(text) for text in texts])
+        except ValueError:
+            game_digest = digest(texts)  # like moves that are not JSON
+        yield game_digest
 
 
 def quoted(name: str) -> str:
@@ -57,13 +67,16 @@ def quoted(name: str) -> str:
 def _loaded(text: Any) -> Any:
     try:
         return json.loads(text)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, RecursionError):
         return text
 
 
 def digest(moves: Any) -> bytes:
-    """Names a game by its moves."""
-    return hashlib.blake2b(json.dumps(_lasting(moves), sort_keys=True).encode(), digest_size=16).digest()
+    """Name a game by its moves. Raises ValueError if they are nested too deeply."""
+    try:
+        return hashlib.blake2b(json.dumps(_lasting(moves), sort_keys=True).encode(), digest_size=16).digest()
+    except RecursionError:
+        raise ValueError(_TOO_DEEP) from None
 
 
 def _lasting(value: Any) -> Any:

@@ -145,7 +145,10 @@ def _why_left_out(
         return ""
     if not game.get(where):
         return EMPTY
-    moves = game_copies.digest(game[where])
+    try:
+        moves = game_copies.digest(game[where])
+    except ValueError:
+        return BROKEN
     if moves in seen:
         return COPIES
     seen.add(moves)

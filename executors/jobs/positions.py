@@ -14,6 +14,8 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta, Struct
 
+from statemachine.errors import UNDECODABLE
+
 #: of one game
 MAX_POSITIONS, MAX_BYTES = 5_000, 8 * 1024 * 1024
 EMPTY, OUTSIDE = ".", " "
@@ -67,7 +69,7 @@ def read(printed: bytes) -> tuple[Position, ...]:
     for number, line in enumerate(lines, 1):
         try:
             found.append(_decode(line))
-        except (msgspec.MsgspecError, UnicodeError) as error:
+        except UNDECODABLE as error:
             begin = line[:80].decode("utf-8", "replace")
             raise NoPositions(f"line {number} of what its program printed is no position: {error}: {begin}") from None
     return tuple(found)

@@ -42,4 +42,7 @@ def split(value: Struct) -> dict[str, str]:
 def join(pieces: Mapping[str, str], kind: type[T]) -> T:
     """The message of these pieces. Raises msgspec.MsgspecError."""
     text = "".join(text for name, text in sorted(pieces.items()) if name.startswith("part-"))
-    return msgspec.json.decode(text, type=kind)
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except RecursionError:
+        raise msgspec.DecodeError("JSON is nested too deeply") from None

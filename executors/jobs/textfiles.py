@@ -147,6 +147,8 @@ def parse_toml(text: str) -> dict[str, Any]:
     """The table of a TOML text. Raises BadText."""
     try:
         return tomllib.loads(text)
+    except RecursionError:
+        raise BadText("its brackets are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
         message, _, place = str(error).removesuffix(")").rpartition(" (at ")
         line, column = map(int, found.groups()) if (found := _TOML_PLACE.fullmatch(place)) else (0, 0)

@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from executors.jobs.positions import Column, Position, Row
+from statemachine.errors import UNDECODABLE
 
 #: of one game, and of one answer
 MAX_MOVES, MAX_BYTES = 5_000, 1024 * 1024
@@ -63,7 +64,7 @@ def read(line: bytes) -> Turn:
         if refused := _refusal(line).error:
             raise BadMove(refused)
         turn = _turn(line)
-    except (msgspec.MsgspecError, UnicodeError) as error:
+    except UNDECODABLE as error:
         begin = line[:80].decode("utf-8", "replace").strip()
         raise NoTurn(f"its program printed no answer to a position: {error}: {begin}") from None
     if turn.moves and not turn.player:

@@ -306,7 +306,7 @@ def apart(found: Project, others: Collection[str], first: Path) -> Project:
 def _table(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(textfiles.read(file))
-    except (OSError, textfiles.BadText, tomllib.TOMLDecodeError) as error:
+    except (OSError, textfiles.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
         twice = "; write all fields of a table in one place, under its name" if "twice" in str(error) else ""
         raise BadProject(f"{file} cannot be read: {error}{twice}") from error
 

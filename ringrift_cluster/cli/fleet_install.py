@@ -187,7 +187,7 @@ def node_settings(given: list[str], *, known: bool) -> dict[str, Any]:
     for name, text in (name_and_value(one, "--set") for one in given):
         try:
             found[name] = msgspec.json.decode(text)
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, RecursionError):
             found[name] = text
         if found[name] is None and name in OF_INSTALL:
             raise ValueError(f"--set {name}=null: no node is without it")

@@ -133,7 +133,7 @@ class Provider:
             return None
         try:
             return decode_answer(out, kind)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             raise ProviderFailed(f"`{verb}` answered something else than it should: {error}") from error
 
 

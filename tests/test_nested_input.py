@@ -1,0 +1,92 @@
+"""Deeply nested or oversized input gets each parser's ordinary error, wherever a program or a user supplies it."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+import sys
+import zipfile
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from executors.agent import shown_games
+from executors.jobs import file_counts, game_copies, outcome, positions, search_messages, textfiles, turns
+from ringrift_cluster.adoption import project
+from ringrift_cluster.fleet.provider import Provider, ProviderFailed
+from statemachine.errors import UNDECODABLE
+from statemachine.program_templates import Template
+
+#: one that decoders accept but recursive Python code does not, and one that nothing accepts
+DEPTHS = (700, 100_000)
+TOO_DEEP = '{"a":' * DEPTHS[1] + "1" + "}" * DEPTHS[1]
+
+
+def nested(depth: int) -> str:
+    return "[" * depth + "]" * depth
+
+
+@pytest.mark.parametrize(
+    ("parse", "error"),
+    [
+        (positions.read, positions.NoPositions),
+        (turns.read, turns.NoTurn),
+        (outcome.decode_result, UNDECODABLE),
+        (lambda text: search_messages.join({"part-0": text.decode()}, search_messages.Candidates), msgspec.DecodeError),
+        (lambda text: textfiles.parse_json(text.decode()), textfiles.BadText),
+        (lambda _: textfiles.parse_toml(f"a = {nested(DEPTHS[1])}"), textfiles.BadText),
+    ],
+)
+def test_nested_text_is_refused(parse: Callable[[bytes], object], error: type[Exception]) -> None:
+    with pytest.raises(error):
+        parse(TOO_DEEP.encode())
+
+
+def test_nested_output_files_cannot_be_counted(tmp_path: Path) -> None:
+    file = tmp_path / "output"
+    file.write_text(TOO_DEEP)
+    with pytest.raises(file_counts.Uncountable):
+        file_counts.count(file, "json:games")
+    for header in (b"-" * 20_000 + b"1", b"1+" * 20_000 + b"1", b"[1]", b"{[]: 1}"):
+        with zipfile.ZipFile(file, "w") as archive:
+            archive.writestr("x.npy", b"\x93NUMPY\x01\x00" + len(header).to_bytes(2, "little") + header)
+        with pytest.raises(file_counts.Uncountable):
+            file_counts.count(file, "npz:x")
+
+
+@pytest.mark.parametrize("depth", DEPTHS)
+def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tmp_path: Path, depth: int) -> None:
+    file = tmp_path / "games.jsonl"
+    file.write_text(f'{{"moves": {nested(depth)}}}\n')
+    with pytest.raises(ValueError, match="nested"):
+        list(game_copies.games_of(file, "moves"))
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE moves (game, move)")
+        database.executemany("INSERT INTO moves VALUES (?, ?)", enumerate(map(nested, (depth, depth, depth + 1))))
+        first, same, other = game_copies.in_database(database, "moves:game:move")
+    assert first == same != other
+
+
+def test_a_nested_project_file_is_refused(tmp_path: Path) -> None:
+    (tmp_path / project.FILE).write_text(f"configs = {nested(DEPTHS[1])}")
+    with pytest.raises(project.BadProject):
+        project.find(tmp_path, "")
+
+
+async def test_a_nested_response_of_a_provider_is_a_failure_of_that_provider() -> None:
+    provider = Provider((sys.executable, "-c", "print('[' * 100_000)"))
+    with pytest.raises(ProviderFailed):
+        await provider.types()
+
+
+def test_a_show_program_whose_log_was_truncated_is_reported_as_printing_too_much(tmp_path: Path) -> None:
+    script = (
+        "import os, time\n"
+        "os.write(1, b'x' * (17 << 20))\n"
+        "while os.fstat(1).st_size: time.sleep(0.01)"  # until the shim has truncated the log
+    )
+    (games := tmp_path / "games").touch()
+    with pytest.raises(shown_games.NotShown, match=f"{positions.MAX_BYTES >> 20} MiB"):
+        shown_games.run(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)
