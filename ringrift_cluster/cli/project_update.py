@@ -87,5 +87,5 @@ class Updated(msgspec.Struct, frozen=True):
 
 def _updated_lines(value: Updated) -> Iterable[Printable]:
     if not value.new:
-        yield "nothing has changed since the last version"
+        yield "nothing has changed since the last version; the cluster has a copy of its code"
     yield from value.notes

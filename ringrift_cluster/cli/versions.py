@@ -26,11 +26,14 @@ NAMED = 2
 
 
 def publish(client: Client, found: Project, packed: PackedVersion, there: Settings) -> bool:
-    """Bring a version into the cluster and have new jobs run it; false when they do already."""
+    """Bring a version into the cluster and have new jobs run it; false when they do already.
+
+    The packed code is uploaded either way: after a restore the cluster may list holders that no longer exist.
+    """
     version, now = packed.version, setting_changes.selected_version(there, found.travels)
+    client.upload(packed.file, kind=PROJECT)
     if now is not None and replace(now, packed_at_ms=version.packed_at_ms) == version:
         return False
-    client.upload(packed.file, kind=PROJECT)
     client.add_version(NewVersion(project=found.travels, version=version, checkout=str(found.checkout)))
     return True
 

@@ -32,6 +32,9 @@ async def prepare_project(runner: JobRunner, start: Prepared) -> None:
         tree = await runner.orders.interruptible(projects.tree(version, partial(fetch, runner, packed)))
     except (FetchFailed, BuildFailed, BadTree, OSError) as error:
         advice = "mend it and run `ringrift-node workload update`, or go back with `workload use previous`"
+        if isinstance(error, FetchFailed):
+            advice = "start a node that holds it, or upload it again with `ringrift-node workload update`"
+            runner.context.programs.not_fetched(packed)
         text = f"version {version.digest[:12]} of the project {name} is not ready there ({advice}): {error}"
         hand_back(runner, version.digest, text)
     start.template = in_tree(template, version, tree)

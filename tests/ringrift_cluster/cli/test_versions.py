@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from ringrift_cluster.adoption import project
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.project_versions import ProjectVersions
 from statemachine.state import State
@@ -28,11 +29,11 @@ class Shell:
 
     def __init__(self, url: str, voter: Voter) -> None:
         self._url = url
-        self._voter = voter
+        self.voter = voter
 
     @property
     def state(self) -> State:
-        return self._voter.machine.state
+        return self.voter.machine.state
 
     def run(self, *words: object, code: int = 0) -> str:
         result = CliRunner().invoke(app, ["workload", *map(str, words)], env={"RINGRIFT_API": self._url})
@@ -186,3 +187,26 @@ def test_two_checkouts_that_are_called_alike_stay_two_projects(checkout: Path, t
         assert template is not None
         assert shell.project(template.project).checkout == str(where)
         assert len(shell.project(template.project).versions) == (1 if where == checkout else 2)
+
+
+@pytest.mark.parametrize("command", [("update",), ("adopt", "--no-gpus", "--no-try")])
+@pytest.mark.parametrize("loss_is_known", [True, False])
+def test_unchanged_code_is_uploaded_again_when_its_file_is_lost(
+    checkout: Path, tmp_path: Path, shell: Shell, command: tuple[str, ...], loss_is_known: bool
+) -> None:
+    shell.adopt(checkout, "--no-try")
+    before = shell.project()
+    file = tmp_path / "voter" / "blobs" / before.selected[:2] / before.selected
+    file.unlink()
+    if loss_is_known:
+        shell.voter.run(DropHolder(before.selected, "a"))
+    shell.run(*command, checkout)
+    assert file.is_file()
+    assert shell.state.artifacts[before.selected].holders == ("a",)
+    assert shell.project() == before
+
+
+def test_both_commands_name_the_secrets_that_they_leave_out(checkout: Path, shell: Shell) -> None:
+    write(checkout, "programs.env")
+    assert "programs.env" in shell.adopt(checkout, "--no-try")
+    assert "programs.env" in shell.run("update", checkout)

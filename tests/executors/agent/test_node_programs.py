@@ -1,0 +1,28 @@
+"""A node retries a version of a project as soon as its packed code is available again."""
+
+from __future__ import annotations
+
+from executors.agent.node_programs import NodePrograms
+from statemachine import queries
+from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
+from tests.support.state_machine import digest_of, given, node
+
+LOST, BROKEN = digest_of("lost"), digest_of("broken")
+
+
+def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed_build() -> None:
+    cluster = given(node("a"), *(RegisterArtifact(digest, 1, "project", "", "a") for digest in (LOST, BROKEN)))
+    programs = NodePrograms()
+    programs.not_fetched(queries.resolve(cluster.state, "project", LOST))
+    for digest in (LOST, BROKEN):
+        programs.failed(digest, "it is not ready", 0.0)
+
+    def paused() -> set[str]:
+        programs.retry_fetches(cluster.state)
+        return set(programs.told(1.0))
+
+    assert paused() == {LOST, BROKEN}
+    cluster.do(DropHolder(LOST, "a"), DropHolder(BROKEN, "a"))
+    assert paused() == {LOST, BROKEN}
+    cluster.do(AddHolder(LOST, "a"), AddHolder(BROKEN, "a"))
+    assert paused() == {BROKEN}
