@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 import shutil
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -132,8 +133,13 @@ def recover(data_dir: Path, voter: VoterInfo, found: Survivor) -> NewCluster:
     return replace(begun, kept=str(kept))
 
 
-def restore(data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine) -> NewCluster:
+def restore(
+    data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine, add_files: Callable[[], None] = lambda: None
+) -> NewCluster:
     """Begin a new cluster from a backup in a directory without a voter's files.
+
+    `add_files` stores the artifacts of the backup. It runs first, so an interrupted restore leaves no voter that could
+    start without them, and can be repeated.
 
     Raises RecoveryRefused, DataDirLocked, OSError, DiskFailed.
     """
@@ -146,6 +152,7 @@ def restore(data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachin
         raise RecoveryRefused("the backup is of an empty cluster; start a new one instead")
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     with paths.exclusive():
+        add_files()
         begun = _begin(paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}")
         _put_in_place(paths)
     return begun

@@ -144,7 +144,7 @@ def test_an_invalid_line_is_refused(checkout: Path, line: str) -> None:
 
 
 def test_keys_are_recognized_in_their_usual_forms(tmp_path: Path) -> None:
-    encrypted = rsa.generate_private_key(65537, 1024).private_bytes(  # noqa: S505 - a small key is generated quickly
+    encrypted = rsa.generate_private_key(65537, 1024).private_bytes(
         PEM, Format.TraditionalOpenSSL, serialization.BestAvailableEncryption(b"password")
     )
     file = tmp_path / "file"

@@ -1,0 +1,83 @@
+"""Selects the artifacts that belong in a backup, and downloads them into an archive."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
+from ringrift_cluster.controllers.match_plans import models_in_plans
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, Manifest
+from statemachine import heuristics, project_versions, queries
+from statemachine.state import State
+
+
+def select(state: State) -> list[BackupFile]:
+    """List the artifacts that a cluster restored from this state needs in order to continue, required ones first."""
+    files: dict[str, BackupFile] = {}
+    for digest, role in _required(state):
+        row = state.artifacts.get(digest)
+        files.setdefault(digest, BackupFile(digest, row.size_bytes if row else 0, role, required=True))
+    for digest, role in _optional(state):
+        if (row := state.artifacts.get(digest)) is not None:
+            files.setdefault(digest, BackupFile(digest, row.size_bytes, role, required=False))
+    return list(files.values())
+
+
+def _required(state: State) -> Iterator[tuple[str, str]]:
+    """Yield digest and role of the artifacts that cannot be replaced."""
+    finished = {name for name, branch in state.branches.items() if branch.finished_at_ms}
+    for config, digest in state.index.champions.items():
+        if config not in finished:
+            yield digest, f"champion of {config}"
+    for model in state.models.values():
+        if model.kept:
+            yield model.digest, f"kept model of {model.config}"
+    used = project_versions.in_use(state)
+    for name, project in state.projects().items():
+        yield project.selected, f"selected code of {name}"
+        yield from (
+            (version.digest, f"code of {name} in use") for version in project.versions if version.digest in used
+        )
+
+
+def _optional(state: State) -> Iterator[tuple[str, str]]:
+    """Yield digest and role of the artifacts that training can do without.
+
+    Retention may delete these while the backup runs, so their absence must not make it fail.
+    """
+    for config, digest in state.index.champions.items():
+        yield digest, f"champion of {config}"
+    for config in state.configs():
+        # Training starts from the newest model that is not weaker than the champion.
+        if models := state.index.models.get(config):
+            _, newest = next(reversed(models))
+            yield newest, f"newest model of {config}"
+        yield from ((digest, f"candidate of {config}") for digest in queries.candidates(state, config))
+        # A new champion is tested against the previous one, and rolled back if it loses.
+        yield from ((digest, f"previous champion of {config}") for digest in queries.champions(state, config)[:2])
+        yield heuristics.weights(state, config), f"heuristic weights of {config}"
+    yield from ((digest, "player in a tournament or test") for digest in sorted(models_in_plans(state)))
+    yield from ((digest, "model that an open item reads") for digest in state.index.readers if digest in state.models)
+    for name, project in state.projects().items():
+        yield project.before, f"previous code of {name}"
+
+
+def download(client: Client, files: Sequence[BackupFile], archive: ArchiveWriter, scratch: Path) -> Manifest:
+    """Add the artifacts to an archive one at a time, each verified in the file `scratch` first.
+
+    Raises OSError, and ClientError if the cluster cannot be reached or the token is refused.
+    """
+    included, missing = [], []
+    for file in files:
+        try:
+            client.download(file.digest, scratch)
+        except (NotFound, Refused, Unavailable) as error:
+            missing.append(replace(file, error=str(error)))
+        else:
+            archive.add(file.digest, scratch)
+            included.append(file)
+            scratch.unlink()
+    return Manifest(files=tuple(included), missing=tuple(missing))

@@ -1,0 +1,161 @@
+"""The file formats of a backup: a bare snapshot, or an uncompressed tar archive that also contains artifacts.
+
+    state.snap          the snapshot
+    artifacts/DIGEST    one member for each artifact, named by its sha256
+    manifest.json       the format version and the list of artifacts; written last, so a truncated archive lacks it
+
+Artifacts are copied in chunks and never held in memory.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import tarfile
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import IO, BinaryIO, cast
+
+import msgspec
+from msgspec import Struct
+
+from executors.storage.store import BlobStore, WrongDigest
+from statemachine import snapshot_format
+from statemachine.errors import UNDECODABLE
+from statemachine.machine import StateMachine
+from statemachine.snapshot_format import Header, SnapshotDamaged
+from statemachine.types import Digest
+
+FORMAT = 1
+STATE, MANIFEST, ARTIFACTS = "state.snap", "manifest.json", "artifacts"
+CHUNK_BYTES = 1024 * 1024
+
+
+class BackupFile(Struct, frozen=True, omit_defaults=True):
+    """An artifact that belongs in a backup."""
+
+    digest: Digest
+    size_bytes: int
+    #: why it belongs there, such as "champion of hex8_2p"
+    role: str
+    #: whether the backup is incomplete without it
+    required: bool
+    #: why it could not be included; empty if it was
+    error: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.digest[:12]} ({self.role})"
+
+
+class Manifest(Struct, frozen=True):
+    """The artifacts that an archive contains, and those that could not be fetched when it was written."""
+
+    format: int = FORMAT
+    files: tuple[BackupFile, ...] = ()
+    missing: tuple[BackupFile, ...] = ()
+
+
+class Contents(Struct, frozen=True):
+    """A verified backup. A bare snapshot has no manifest."""
+
+    header: Header
+    machine: StateMachine
+    manifest: Manifest | None = None
+
+
+class ArchiveWriter:
+    """Writes an archive to an open file: the snapshot first, then `add` for each artifact, then `finish`."""
+
+    def __init__(self, out: BinaryIO, snapshot: Path) -> None:
+        self._tar = tarfile.TarFile(fileobj=out, mode="w", format=tarfile.PAX_FORMAT, copybufsize=CHUNK_BYTES)
+        self._add_file(STATE, snapshot)
+
+    def add(self, digest: str, path: Path) -> None:
+        self._add_file(f"{ARTIFACTS}/{digest}", path)
+
+    def finish(self, manifest: Manifest) -> None:
+        text = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
+        self._add_member(MANIFEST, len(text), io.BytesIO(text))
+        self._tar.close()
+
+    def _add_file(self, name: str, path: Path) -> None:
+        with path.open("rb") as source:
+            self._add_member(name, path.stat().st_size, source)
+
+    def _add_member(self, name: str, size_bytes: int, source: BinaryIO) -> None:
+        member = tarfile.TarInfo(name)
+        member.size, member.mode, member.mtime = size_bytes, 0o600, int(time.time())
+        self._tar.addfile(member, source)
+
+
+def read(path: Path) -> Contents:
+    """Load a backup of either format and verify all of it. Raises SnapshotDamaged and OSError."""
+    with path.open("rb") as source:
+        is_archive = source.read(len(snapshot_format.MAGIC)) != snapshot_format.MAGIC
+        if not is_archive:
+            source.seek(0)
+            return Contents(*snapshot_format.read(source))
+    with _members(path) as member:
+        manifest = _decode_manifest(member(MANIFEST).read())
+        header, machine = snapshot_format.read(cast(BinaryIO, member(STATE)))
+        for file in manifest.files:
+            checksum = hashlib.sha256()
+            _copy(member(f"{ARTIFACTS}/{file.digest}"), checksum.update)
+            if checksum.hexdigest() != file.digest:
+                raise _wrong_digest(file)
+    return Contents(header, machine, manifest)
+
+
+def extract(path: Path, manifest: Manifest, store: BlobStore) -> None:
+    """Copy the artifacts of an archive into a store, verifying each one. Raises SnapshotDamaged and OSError."""
+    with _members(path) as member:
+        for file in manifest.files:
+            writer = store.writer()
+            try:
+                _copy(member(f"{ARTIFACTS}/{file.digest}"), writer.write)
+                writer.commit(file.digest)
+            except WrongDigest as error:
+                raise _wrong_digest(file) from error
+            finally:
+                writer.abandon()  # removes the partial file, unless it was committed
+
+
+@contextmanager
+def _members(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
+    """Open an archive and yield a function that opens a member. Member names are never used as paths."""
+    try:
+        with tarfile.open(path, "r:") as tar:
+            regular = {member.name: member for member in tar if member.isreg()}
+
+            def open_member(name: str) -> IO[bytes]:
+                source = tar.extractfile(regular[name]) if name in regular else None
+                if source is None:
+                    raise SnapshotDamaged(f"it lacks {name}, so it was truncated or is not a backup")
+                return source
+
+            yield open_member
+    except tarfile.TarError as error:
+        raise SnapshotDamaged(f"it is neither a snapshot nor a complete uncompressed tar archive ({error})") from error
+
+
+def _decode_manifest(text: bytes) -> Manifest:
+    try:
+        fields = msgspec.json.decode(text, type=dict[str, object])
+        if (version := fields.get("format")) != FORMAT:
+            raise SnapshotDamaged(f"it has archive format {version}, and this release reads {FORMAT}; upgrade it")
+        if fields.keys() != set(Manifest.__struct_fields__):
+            raise SnapshotDamaged(f"its {MANIFEST} has the unexpected fields {', '.join(fields)}")
+        return msgspec.convert(fields, Manifest)
+    except UNDECODABLE as error:
+        raise SnapshotDamaged(f"its {MANIFEST} cannot be read: {error}") from error
+
+
+def _copy(source: IO[bytes], write: Callable[[bytes], object]) -> None:
+    while chunk := source.read(CHUNK_BYTES):
+        write(chunk)
+
+
+def _wrong_digest(file: BackupFile) -> SnapshotDamaged:
+    return SnapshotDamaged(f"the content of {file} does not match its digest")

@@ -1,0 +1,194 @@
+"""Backups with files: what they contain, and what happens when a file is missing or damaged."""
+
+from __future__ import annotations
+
+import errno
+import io
+import json
+import random
+import tarfile
+import tracemalloc
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from executors.storage.store import BlobStore, BlobWriter
+from ringrift_cluster.api.context import Services
+from ringrift_cluster.raft import backup_archive
+from ringrift_cluster.replication.server import FeedApp
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.models import KeepModel, PromoteModel
+from statemachine.project_versions import ProjectVersion, ProjectVersions
+from statemachine.snapshot_format import SnapshotDamaged
+from statemachine.types import Evidence
+from tests.support.feeding import Voter
+from tests.support.state_machine import CONFIG, game_config, setting, template
+
+REQUIRED, OPTIONAL = ("champion", "kept", "code"), ("previous", "candidate", "previous code")
+
+
+@pytest.fixture
+def voter(tmp_path: Path, server: tuple[Services, str]) -> Voter:
+    """A voter without the shared fixture's peer, which supports only feature level 1."""
+    voter, services = Voter("a", tmp_path), server[0]
+    services.replica, services.links.feed = voter, FeedApp(voter)
+    return voter
+
+
+@pytest.fixture
+def store(server: tuple[Services, str]) -> BlobStore:
+    return server[0].files.blobs
+
+
+@pytest.fixture
+def digests(voter: Voter, store: BlobStore) -> dict[str, str]:
+    """Give the cluster models, code and games; return their digests by name, which is also their content."""
+    voter.run(RaiseFeatureLevel(3), template(), game_config())
+    kinds = dict.fromkeys(("kept", "old", "previous", "champion", "candidate"), "model")
+    kinds |= dict.fromkeys(("old code", "previous code", "code"), "project") | {"games": "games"}
+    digests = {name: store.add(name.encode()) for name in kinds}
+    voter.run(*(RegisterArtifact(digests[name], len(name), kind, CONFIG, "a") for name, kind in kinds.items()))
+    champion = ""
+    for name in ("kept", "old", "previous", "champion"):
+        voter.run(PromoteModel(CONFIG, digests[name], champion, Evidence(kind="operator", note="by hand")))
+        champion = digests[name]
+    versions = tuple(ProjectVersion(digests[name]) for name, kind in kinds.items() if kind == "project")
+    project = ProjectVersions(versions, digests["code"], before=digests["previous code"])
+    voter.run(KeepModel(digests["kept"], keep=True), setting("project/othello", project))
+    return digests
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    (tmp_path / "backups").mkdir()
+    return tmp_path / "backups" / "cluster.backup"
+
+
+def restore(cli: Any, file: Path, code: int = 0) -> str:
+    data_dir = file.parent.with_name("new")
+    return cli("restore", str(file), "--data-dir", str(data_dir), "--cluster", "n=127.0.0.1:9000", "--json", code=code)
+
+
+def test_restore_brings_back_the_files_that_training_needs(
+    cli: Any, digests: dict[str, str], file: Path, tmp_path: Path
+) -> None:
+    taken = json.loads(cli("backup", str(file), "--with-files", "--json"))
+    expected = {digests[name]: name in REQUIRED for name in (*REQUIRED, *OPTIONAL)}
+    assert {entry["digest"]: entry["required"] for entry in taken["files"]} == expected
+    assert list(file.parent.iterdir()) == [file]
+    assert file.stat().st_mode & 0o777 == 0o600
+    restored = json.loads(restore(cli, file))
+    assert (restored["files"], restored["missing"], restored["index"]) == (taken["files"], [], taken["index"])
+    new = BlobStore(tmp_path / "new" / "artifacts")
+    assert {new.location(digest).read_text() for digest in new.digests()} == {*REQUIRED, *OPTIONAL}
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_plain_backup_is_a_bare_snapshot(cli: Any, file: Path) -> None:
+    cli("backup", str(file), "--allow-missing", code=2)
+    assert not file.exists()
+    cli("backup", str(file))
+    assert backup_archive.read(file).manifest is None
+
+
+@pytest.mark.parametrize("name", [*REQUIRED, *OPTIONAL])
+@pytest.mark.parametrize("damaged", [False, True])
+def test_a_missing_or_damaged_file_is_never_left_out_silently(
+    cli: Any, digests: dict[str, str], store: BlobStore, file: Path, name: str, damaged: bool
+) -> None:
+    digest, words = digests[name], ["backup", str(file), "--with-files", "--json"]
+    store.location(digest).unlink()
+    if damaged:
+        store.location(digest).write_text(name.upper())
+    if name in REQUIRED:
+        file.write_text("earlier")
+        assert digest[:12] in cli(*words, code=3)
+        assert [path.read_text() for path in file.parent.iterdir()] == ["earlier"]
+        words.append("--allow-missing")
+    assert [entry["digest"] for entry in json.loads(cli(*words))["missing"]] == [digest]
+    assert [entry["digest"] for entry in json.loads(restore(cli, file))["missing"]] == [digest]
+
+
+def rewrite(file: Path, change: Callable[[dict[str, bytes]], object]) -> None:
+    with tarfile.open(file) as tar:
+        members = {member.name: tar.extractfile(member).read() for member in tar}
+    change(members)
+    with tarfile.open(file, "w") as tar:
+        for name, content in members.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(content)
+            tar.addfile(member, io.BytesIO(content))
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        lambda members, champion: members.pop(champion),
+        lambda members, champion: members.update({champion: b"CHAMPION"}),
+        lambda members, _: members.pop("manifest.json"),
+        lambda members, _: members.update({"state.snap": members["state.snap"][:-1]}),
+        lambda members, _: members.update({"manifest.json": b'{"format": 2, "files": [], "missing": []}'}),
+        lambda members, _: members.update({"manifest.json": members["manifest.json"].replace(b"files", b"filez")}),
+    ],
+)
+def test_a_damaged_archive_changes_nothing(
+    cli: Any, digests: dict[str, str], file: Path, tmp_path: Path, damage: Callable[..., object]
+) -> None:
+    cli("backup", str(file), "--with-files")
+    rewrite(file, lambda members: damage(members, f"artifacts/{digests['champion']}"))
+    restore(cli, file, code=2)
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.usefixtures("digests")
+def test_random_damage_is_detected_or_loses_nothing(cli: Any, file: Path) -> None:
+    cli("backup", str(file), "--with-files")
+    whole, original, rng = file.read_bytes(), backup_archive.read(file), random.Random(1)
+    detected = 0
+    for _ in range(200):
+        at = rng.randrange(len(whole))
+        file.write_bytes(whole[:at] + rng.choice((b"", bytes([whole[at] ^ 1]) + whole[at + 1 :])))
+        try:
+            contents = backup_archive.read(file)
+        except SnapshotDamaged:
+            detected += 1
+        else:
+            assert contents.header == original.header
+            assert [one.digest for one in contents.manifest.files] == [one.digest for one in original.manifest.files]
+    assert detected > 50
+
+
+@pytest.mark.usefixtures("digests")
+def test_a_restore_that_fills_the_disk_leaves_no_voter_and_can_be_repeated(
+    cli: Any, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    cli("backup", str(file), "--with-files")
+    with monkeypatch.context() as patch:
+        patch.setattr(BlobWriter, "write", full)
+        restore(cli, file, code=2)
+    assert not (tmp_path / "new" / "raft").exists()
+    assert not list((tmp_path / "new" / "artifacts" / "partial").iterdir())
+    assert json.loads(restore(cli, file))["files"]
+
+
+@pytest.mark.usefixtures("digests")
+def test_files_are_streamed(cli: Any, voter: Voter, store: BlobStore, file: Path) -> None:
+    size_bytes = 64 << 20
+    digest = store.add(bytes(size_bytes))
+    voter.run(RegisterArtifact(digest, size_bytes, "model", CONFIG, "a"))
+    cli("backup", str(file))  # loads the modules
+    tracemalloc.start()
+    try:
+        cli("backup", str(file), "--with-files")
+        restored = json.loads(restore(cli, file))
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert digest in [entry["digest"] for entry in restored["files"]]
+    assert peak_bytes < size_bytes / 2
