@@ -7,7 +7,7 @@ from bisect import bisect_right
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from statemachine import artifact_copies, derivations, models, project_versions
+from statemachine import artifact_copies, checkpoints, derivations, models, project_versions
 from statemachine.commands.artifacts import (
     AddGames,
     AddHolder,
@@ -197,6 +197,7 @@ def _add(txn: Txn, row: Artifact, peer: str) -> bool:
         holders=tuple(sorted({*row.holders, peer})),
         doubted=tuple(h for h in row.doubted if h != peer),
     )
+    checkpoints.prune(txn, row)
     return True
 
 

@@ -30,6 +30,7 @@ from statemachine.commands.jobs import (
     FailJob,
     ReleaseJob,
     RenewJobs,
+    ReportCheckpointProblem,
     ReportJob,
     RestartJob,
     SaveCheckpoint,
@@ -173,12 +174,32 @@ def save(txn: Txn, cmd: SaveCheckpoint) -> bool:
     file = txn.artifacts.get(cmd.digest)
     if file is not None and file.kind != checkpoints.KIND:
         raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is known as {file.kind}, it cannot become a checkpoint")
-    checkpoints.drop(txn, work)
+    if txn.cluster.feature_level < checkpoints.REPLICATION_LEVEL:
+        checkpoints.drop(txn, work)
+    elif file in checkpoints.kept(txn.state, work):
+        return False
+    elif file is not None:
+        raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is known, and is not a checkpoint of {work.work!r}")
     output = Output(checkpoints.KIND, cmd.digest, cmd.size_bytes, checkpoints.KIND)
-    txn.jobs.change(row.job, outputs=(output,))
+    remaining = {kept.digest for kept in checkpoints.kept(txn.state, work)}
+    txn.jobs.change(row.job, outputs=(output, *(older for older in row.outputs if older.digest in remaining)))
     artifacts.register_output(txn, output, work, row)
+    checkpoints.prune(txn, txn.artifacts.require(cmd.digest))
     txn.emit("CheckpointSaved", row.work, job=row.job, peer=row.peer, **txn.subject(row))
     return True
+
+
+def report_checkpoint_problem(txn: Txn, cmd: ReportCheckpointProblem) -> None:
+    """Record that a job could not restore or save a checkpoint, as an event. A loss is its item's reason too."""
+    row = require_fenced(txn, cmd.job, cmd.fence)
+    if row.actual not in LIVE_JOB:
+        raise Refused(Code.ILLEGAL_TRANSITION, f"job {row.job!r} is {row.actual}; the report comes too late")
+    if cmd.lost:
+        txn.emit("CheckpointLost", row.work, job=row.job, peer=row.peer, error=cmd.error, **txn.subject(row))
+        if txn.work.require(row.work).status in LIVE_WORK:
+            txn.work.change(row.work, reason=cmd.error)
+    else:
+        txn.emit("CheckpointNotSaved", row.work, job=row.job, peer=row.peer, error=cmd.error, **txn.subject(row))
 
 
 def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:

@@ -73,6 +73,8 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     hung_floor_ms: Span = 900_000
     #: items that wait this long while none of their kind runs raise an alarm
     alarm_after_ms: Span = 300_000
+    #: how often the checkpoint of a running job is copied to another node; 0 is never
+    checkpoint_ms: Annotated[Natural, Since(4)] = 300_000
 
     def lease(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)

@@ -1,7 +1,7 @@
 """One job on this node: prepare, start, wait, judge, publish, report.
 
     PREPARING  fetch inputs and checkpoint, make the job directory, start the shim
-    RUNNING    report `running`, wait for the end of the shim      (an adopted job may begin here)
+    RUNNING    report `running`, replicate checkpoints until the shim ends      (an adopted job may begin here)
     STOPPING   the same, after the program was told to end
     WAITING    its program failed and starts again in a while: back to PREPARING
     ENDED      judge, store the outputs, report until answered
@@ -23,6 +23,7 @@ import msgspec
 
 from executors.agent.context import AgentContext
 from executors.agent.reconcile import LocalJob, Phase
+from executors.agent.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
 from executors.agent.steps.inputs import fetch_inputs
 from executors.agent.steps.losses import keep_losses
@@ -301,7 +302,8 @@ class JobRunner:
         if self.restarts.failure is None and not self.orders.disowned:
             await self.report(ReportJob(*self.key, Actual.RUNNING, self.context.clock.wall_ms()))
         if self.process is not None:
-            await self.context.driver.wait(self.folder.path, self.process)
+            async with replicating_checkpoints(self):
+                await self.context.driver.wait(self.folder.path, self.process)
 
     # --- report ----------------------------------------------------------------------------------
 

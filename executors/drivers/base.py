@@ -15,6 +15,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Protocol
 
+from executors.jobs.checkpoint_snapshot import Snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.jobs.process_control import ProcessIdentity
 from executors.jobs.shim_client import ShimOrder
@@ -117,6 +118,13 @@ class Driver(Protocol):
         """Bring what the ended program left into the job directory here, and kill what its shim could not.
 
         Raises OSError when something that counts cannot be fetched completely.
+        """
+        ...
+
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> Snapshot:
+        """Pack the checkpoint of a running job into `SNAPSHOT` in its directory, unless its fingerprint is `previous`.
+
+        Raises OSError.
         """
         ...
 

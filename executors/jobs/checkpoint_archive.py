@@ -10,7 +10,8 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Collection
+import zipfile
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import IO
 
@@ -21,33 +22,65 @@ MAX_BYTES = 4 * 1024**3
 MAX_FILES = 10_000
 #: in a checkpoint directory: the digest of the packed copy that it continues from
 SAVED = ".saved"
+ZIP_MAGIC = b"PK\x03\x04"
 
 
 class BadCheckpoint(Exception):  # noqa: N818
     """A checkpoint cannot be packed or unpacked; the text says why."""
 
 
-def pack(directory: Path, file: IO[bytes], comment: str) -> bool:
-    """Write a tar of the regular files in a directory; false, and nothing written, when it has none.
+def entries(directory: Path) -> list[Path]:
+    """List the regular files and symbolic links below a directory, sorted. Linked directories are not entered."""
+    paths = (Path(parent, name) for parent, folders, files in os.walk(directory) for name in (*folders, *files))
+    return sorted(path for path in paths if path.name != SAVED and (path.is_symlink() or path.is_file()))
 
-    The same files with another `comment` give other bytes. Raises OSError, and BadCheckpoint when it is too large.
+
+def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) -> bool:
+    """Write a tar of a directory; false, and nothing written, when it has no files.
+
+    Hard links and symbolic links within the directory stay links. A link to a file elsewhere becomes a copy of that
+    file, and other links are left out. Without `links` every link to a file becomes a copy, because releases before
+    0.4.0 refuse archives with links. The same files with another `comment` give other bytes.
+
+    Raises OSError, and BadCheckpoint when it is too large.
     """
-    paths = sorted(p for p in directory.rglob("*") if p.is_file() and not p.is_symlink() and p.name != SAVED)
-    if len(paths) > MAX_FILES:
-        raise BadCheckpoint(f"it has {len(paths)} files, at most {MAX_FILES} are accepted")
-    size_bytes = sum(path.stat().st_size for path in paths)
+    members = list(_members(directory.resolve(), links))
+    if len(members) > MAX_FILES:
+        raise BadCheckpoint(f"it has {len(members)} files, at most {MAX_FILES} are accepted")
+    size_bytes = sum(member.size for member in members)
     if size_bytes > MAX_BYTES:
         raise BadCheckpoint(f"it has {size_bytes} bytes, at most {MAX_BYTES} are accepted")
-    if not paths:
+    if not members:
         return False
     with tarfile.open(fileobj=file, mode="w|", format=tarfile.PAX_FORMAT, pax_headers={"comment": comment}) as tar:
-        for path in paths:
-            info = tar.gettarinfo(str(path), str(path.relative_to(directory)))
-            info.uid = info.gid = 0
-            info.uname = info.gname = ""
-            with path.open("rb") as source:
-                tar.addfile(info, source)
+        for member in members:
+            if member.isreg():
+                with (directory / member.name).open("rb") as source:
+                    tar.addfile(member, source)
+            else:
+                tar.addfile(member)
     return True
+
+
+def _members(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
+    """Describe the entries of a directory, whose path must be resolved."""
+    first_names: dict[tuple[int, int], str] = {}
+    for path in entries(directory):
+        member = tarfile.TarInfo(str(path.relative_to(directory)))
+        target = Path(os.path.realpath(path))
+        if links and path.is_symlink() and _is_within(target, directory) and path.exists():
+            # An absolute link would lead into the directory of an earlier job, or nowhere on another node.
+            member.type, member.linkname = tarfile.SYMTYPE, os.path.relpath(target, path.parent)
+        elif path.is_file():
+            status = path.stat()
+            first_name = first_names.setdefault((status.st_dev, status.st_ino), member.name)
+            if links and first_name != member.name:
+                member.type, member.linkname = tarfile.LNKTYPE, first_name
+            else:
+                member.size, member.mtime = status.st_size, status.st_mtime
+        else:
+            continue
+        yield member
 
 
 def unpack(packed: Path, directory: Path, digest: str) -> None:
@@ -59,31 +92,87 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
     remove_tree(partial)
     partial.mkdir(parents=True)
     try:
+        (partial / SAVED).write_text(digest)
         with tarfile.open(packed, "r:") as tar:
-            for number, member in enumerate(tar):
-                if number >= MAX_FILES:
-                    raise BadCheckpoint(f"it has more than {MAX_FILES} files")
-                _extract(tar, member, partial)
-    except (tarfile.TarError, EOFError) as error:
+            _extract_all(tar, partial.resolve())
+        remove_tree(directory)  # a program may have made directories read-only
+        partial.rename(directory)
+    except (tarfile.TarError, EOFError, FileExistsError, NotADirectoryError, IsADirectoryError) as error:
         raise BadCheckpoint(str(error)) from error
-    (partial / SAVED).write_text(digest)
-    remove_tree(directory)  # a program may have made directories read-only
-    partial.rename(directory)
+    finally:
+        remove_tree(partial)
 
 
-def _extract(tar: tarfile.TarFile, member: tarfile.TarInfo, directory: Path) -> None:
-    """Write one regular file of an archive below a directory. Raises BadCheckpoint when it would lie elsewhere."""
-    path = Path(member.name)
+def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
+    """Write an archive below a directory. Raises BadCheckpoint when a name or a link leads elsewhere."""
+    files: dict[str, Path] = {}
+    symlinks: dict[Path, tarfile.TarInfo] = {}
+    for number, member in enumerate(tar):
+        if number >= MAX_FILES:
+            raise BadCheckpoint(f"it has more than {MAX_FILES} files")
+        path = Path(member.name)
+        if path.is_absolute() or ".." in path.parts or not path.parts:
+            raise _outside(member)
+        target = directory / path
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if member.issym():
+            symlinks[target] = member
+        elif member.islnk() and member.linkname in files:
+            os.link(files[member.linkname], target)
+        else:
+            _extract_file(tar, member, target)
+            files[member.name] = target
+    # Symbolic links come last, so that nothing is written through one.
+    for target, member in symlinks.items():
+        target.symlink_to(member.linkname)
+    for target, member in symlinks.items():
+        if not _is_within(Path(os.path.realpath(target)), directory):
+            raise _outside(member)
+
+
+def _extract_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -> None:
     source = tar.extractfile(member) if member.isreg() else None
-    if source is None or path.is_absolute() or ".." in path.parts or not path.parts:
-        raise BadCheckpoint(f"it holds {member.name!r}, which is no file below it")
-    target = directory / path
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with source, target.open("wb") as file:
+    if source is None:
+        raise _outside(member)
+    with source, target.open("xb") as file:
         shutil.copyfileobj(source, file, 1024 * 1024)
     with contextlib.suppress(OSError, OverflowError):
         # Programs choose their newest checkpoint by this time.
         os.utime(target, (member.mtime, member.mtime))
+
+
+def _outside(member: tarfile.TarInfo) -> BadCheckpoint:
+    return BadCheckpoint(f"it holds {member.name!r}, which is no file below it")
+
+
+def _is_within(path: Path, directory: Path) -> bool:
+    return directory in (path, *path.parents)
+
+
+def newest_file(directory: Path) -> Path | None:
+    """Return the file of a checkpoint directory that was written last. Raises OSError."""
+    files = (path for path in entries(directory) if not path.is_symlink())
+    return max(files, key=lambda path: path.stat().st_mtime_ns, default=None)
+
+
+def truncated_file(directory: Path) -> Path | None:
+    """Return the newest file if it is a ZIP archive without an end, as an interrupted `torch.save` or `savez` leaves.
+
+    Older files do not count: the program has saved again since. Raises OSError.
+    """
+    path = newest_file(directory)
+    if path is None:
+        return None
+    with path.open("rb") as file:
+        return path if file.read(len(ZIP_MAGIC)) == ZIP_MAGIC and not zipfile.is_zipfile(file) else None
+
+
+def continues_from(directory: Path, digest: str) -> bool:
+    """Tell whether a directory is at least as new as a packed copy, and was not left half-written."""
+    try:
+        return (directory / SAVED).read_text() == digest and truncated_file(directory) is None
+    except OSError:
+        return False
 
 
 def delete_old(checkpoints: Path, used: Collection[str], max_age_s: float) -> list[Path]:
@@ -97,11 +186,3 @@ def delete_old(checkpoints: Path, used: Collection[str], max_age_s: float) -> li
             remove_tree(directory)
             deleted.append(directory)
     return deleted
-
-
-def saved_digest(directory: Path) -> str:
-    """The packed copy that a checkpoint directory continues from; empty when there is none."""
-    try:
-        return (directory / SAVED).read_text()
-    except OSError:
-        return ""

@@ -16,8 +16,9 @@
     <data>/checkpoints/<work>/         what the program keeps there
     <data>/checkpoints/<work>/.saved   the digest of the packed copy that the cluster knows
 
-A job that ends without a result packs the checkpoint directory into one file of the store and registers it. The next
-job of the item unpacks that file, unless the directory on its node already continues from it.
+The checkpoint directory is packed into one file of the store and registered at an interval while a job runs, and when
+the job ends without a result. The next job of the item unpacks that file, unless the directory on its node already
+continues from it.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ import msgspec
 
 from executors.jobs import checkpoint_archive, loose_json, output_patterns, process_control, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED, BadCheckpoint
+from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.jobs.outcome import MAX_RESULT_BYTES
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 from executors.storage.store import BlobStore, FileTooLarge
@@ -240,6 +242,9 @@ class JobDir:
     def clear(self, *, checkpoint: str = "") -> None:
         """Delete all but the logs; with a work id its checkpoint as well."""
         remove_tree(self.out)
+        for snapshot in self.path.glob(f"{SNAPSHOT}*"):
+            with contextlib.suppress(OSError):
+                snapshot.unlink()
         for name in ("inputs", "tree", "home", "tmp"):
             remove_tree(self.path / name)
         if checkpoint:
@@ -261,13 +266,13 @@ class Checkpoint:
 
     def goes_on_from(self, digest: str) -> bool:
         """Whether the directory was unpacked from, or packed into, that file, and is at least as new."""
-        return checkpoint_archive.saved_digest(self.path) == digest
+        return checkpoint_archive.continues_from(self.path, digest)
 
     def saved(self, digest: str) -> None:
         """Record that the cluster knows this packed copy. Raises OSError."""
         (self.path / SAVED).write_text(digest)
 
-    def pack(self) -> tuple[str, int] | None:
+    def pack(self, *, links: bool = True) -> tuple[str, int] | None:
         """(digest, bytes) of the packed directory in the store; None when there is nothing in it.
 
         Raises OSError, and BadCheckpoint when it is too large.
@@ -275,7 +280,7 @@ class Checkpoint:
         writer = self._blobs.writer(MAX_BYTES)
         try:
             # The item's name makes the digest unique, so the file can be deleted with its item.
-            if checkpoint_archive.pack(self.path, cast("IO[bytes]", writer), comment=self._work):
+            if checkpoint_archive.pack(self.path, cast("IO[bytes]", writer), comment=self._work, links=links):
                 return writer.commit(), writer.size_bytes
             return None
         except FileTooLarge as error:

@@ -24,6 +24,7 @@ KINDS = (
     "PlanEnded", "SearchStarted", "SearchGenerationBegun", "SearchEnded", "BranchStarted", "BranchEnded",
     "BranchTakenOver", "BranchTakenBack", "BranchRestarted", "PopulationStarted", "PopulationRoundEnded",
     "ArtifactRegistered", "ArtifactDoubted", "ArtifactForgotten", "EventsLost",
+    "CheckpointLost", "CheckpointNotSaved",
 )  # fmt: skip
 
 

@@ -27,6 +27,7 @@ from statemachine.commands.artifacts import AddGames
 from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ResumeGauntlet
+from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
@@ -74,6 +75,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     VoidNodeMatches: 2,
     **dict.fromkeys((KeepModel, ReproduceModel), 3),
     AddGames: 3,
+    ReportCheckpointProblem: 4,
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
     RecordRating: 4,
 }

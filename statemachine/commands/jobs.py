@@ -66,12 +66,22 @@ class RestartJob(Base, frozen=True, tag="job.restart"):
 
 
 class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
-    """Register a checkpoint of a running job, held by its node. It replaces the item's last one."""
+    """Register a checkpoint of a running job, held by its node. `statemachine.checkpoints` says which are kept."""
 
     job: Ref
     fence: Natural
     digest: Digest
     size_bytes: Natural
+
+
+class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
+    """A job could not restore or save a checkpoint. The job continues."""
+
+    job: Ref
+    fence: Natural
+    #: true: a checkpoint could not be restored; false: one could not be saved or uploaded
+    lost: bool
+    error: Annotated[str, Meta(min_length=1, max_length=512)]
 
 
 class ReleaseJob(Base, frozen=True, tag="job.release"):

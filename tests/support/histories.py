@@ -43,6 +43,7 @@ from statemachine.commands.jobs import (
     FailJob,
     ReleaseJob,
     RenewJobs,
+    ReportCheckpointProblem,
     ReportJob,
     RestartJob,
     SaveCheckpoint,
@@ -257,6 +258,17 @@ def _work_on(state: State, rng: random.Random) -> Iterator[Command]:
     )
 
 
+def _checkpoints(state: State, rng: random.Random) -> Iterator[Command]:
+    if (job := _some_job(state, rng)) is None:
+        return
+    for _ in range(rng.randrange(5)):
+        digest = digest_of(f"{job[0]} checkpoint{rng.randrange(9)}")
+        yield SaveCheckpoint(*job, digest, 90)
+        if rng.random() < 0.5:
+            yield AddHolder(digest, rng.choice(PEERS))
+    yield ReportCheckpointProblem(*job, lost=rng.random() < 0.5, error="no live node holds it")
+
+
 def _result(state: State, kind: str, config: str, rng: random.Random, job: str, fence: int) -> CompleteJob:
     tag = f"{config}-{rng.randrange(400)}"
     if kind in ("training", "initial"):
@@ -452,7 +464,10 @@ def _ratings(state: State, rng: random.Random) -> Iterator[Command]:
 
 
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
-_LEVEL_4_MAKERS = (_ratings,)
+_LEVEL_4_MAKERS = (
+    _checkpoints,
+    _ratings,
+)
 
 
 def digests(machine: StateMachine) -> dict[str, str | int]:

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from executors.drivers.ssh import remote
 from executors.drivers.ssh.login import CONNECT_S, HostUnreachable, SshTarget, connection_errors, log_in, sentence_of
 from executors.drivers.ssh.remote import frames
-from executors.jobs import checkpoint_archive, process_control, shim, tree_commit
+from executors.jobs import checkpoint_archive, checkpoint_snapshot, process_control, shim, tree_commit
 from executors.machine import cgroups, host
 from executors.machine.host import Clock
 from executors.storage import file_copies
@@ -182,7 +182,7 @@ def _bootstrap(root: str) -> bytes:
 
 def programs() -> Mapping[str, str]:
     """The modules that are sent to a host: path to text."""
-    modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, file_copies]
+    modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
     files |= {f"executors/drivers/ssh/remote/{file.name}": file for file in folder.glob("*.py")}

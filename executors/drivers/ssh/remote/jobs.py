@@ -13,7 +13,7 @@ from typing import Any
 
 from executors.drivers.ssh.remote.files import HostDir, pack_checkpoint, sha256
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
-from executors.jobs import checkpoint_archive, process_control, shim
+from executors.jobs import checkpoint_archive, checkpoint_snapshot, process_control, shim
 from executors.jobs.process_control import ProcessIdentity
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 
@@ -51,7 +51,7 @@ class Jobs:
                 remove_tree(folder)
             folder.mkdir(mode=0o700)
             kept = self._root.checkpoint(checkpoint)
-            if packed and checkpoint_archive.saved_digest(kept) != packed:
+            if packed and not checkpoint_archive.continues_from(kept, packed):
                 checkpoint_archive.unpack(self._root.file(packed), kept, packed)
             commit = process_control.create_job_dir(folder, private, tree, kept, leave_out)
             for file, text in texts.items():
@@ -142,6 +142,12 @@ class Jobs:
         """Pack the checkpoint of an ended job into one file of its directory; size 0 when it has none."""
         with self._root.alone(self._root.job(name).name):
             return {"size": pack_checkpoint(self._root.job(name))}
+
+    def do_snapshot(self, name: str, work: str, previous: str) -> dict[str, Any]:
+        """Pack the checkpoint of a running job into one file of its directory, if it has changed and is complete."""
+        folder = self._root.job(name)
+        with self._root.alone(folder.name):
+            return checkpoint_snapshot.take_snapshot(folder, work, previous)._asdict()
 
     def do_manifest(self, name: str, globs: list[str]) -> dict[str, Any]:
         """Sizes of the regular files that match a pattern, and of those that SQLite keeps beside them."""

@@ -23,7 +23,7 @@ from executors.storage.file_copies import NotInstalled
 #: the program ends after this time without a request, since a connection can be lost without notice
 IDLE_S = 120
 #: requests that may take minutes, and how many of them run at a time
-SLOW = ("populate", "pack", "drop", "ask", "hash", "verify", "tidy")
+SLOW = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify", "tidy")
 SLOW_THREADS = 4
 THREADS = 16
 #: exceptions whose names are sent to the node

@@ -7,6 +7,7 @@ import os
 import tarfile
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 import httpx
 import pytest
@@ -102,7 +103,7 @@ def test_an_archive_that_reaches_out_of_its_folder_is_refused_and_changes_nothin
     assert (here.path / "net").read_text() == "weights"
 
 
-async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], Awaitable[None]]) -> None:
+async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], Awaitable[None]], **agent: Any) -> None:
     """Nodes n1 and n2 that fetch each other's files."""
     stores = {"n1": blobs_of(tmp_path / "n1"), "n2": blobs_of(tmp_path / "n2")}
 
@@ -110,8 +111,11 @@ async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], 
         path = stores[request.url.host].path(request.url.path.rpartition("/")[2])
         return httpx.Response(200, stream=httpx.ByteStream(path.read_bytes())) if path else httpx.Response(404)
 
-    async with httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http, node(tmp_path / "n1", http=http) as one:
-        other = Node(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http)
+    async with (
+        httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http,
+        node(tmp_path / "n1", http=http, **agent) as one,
+    ):
+        other = Node(one.cluster, tmp_path / "n2", peer="n2", address="http://n2:1", http=http, **agent)
         await other.joined()
         try:
             await test(one.cluster, one, other)

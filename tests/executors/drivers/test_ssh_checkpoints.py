@@ -1,0 +1,48 @@
+"""Checkpoints of jobs that run on an SSH host, over a real SSH server."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from statemachine.commands.artifacts import DropHolder
+from statemachine.commands.jobs import FailJob
+from statemachine.commands.peers import JoinPeer
+from statemachine.types import PeerFacts
+from tests.executors import hosts
+from tests.executors.agent.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
+from tests.executors.agents import program
+from tests.executors.hosts import site
+from tests.executors.memory import eventually
+from tests.support.sshd import Sshd
+
+
+async def test_checkpoints_leave_the_host_while_the_job_runs_and_the_older_one_is_the_fallback(
+    server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, feature_level=4))
+    async with site(server, tmp_path) as gateway:
+        cluster, directory = gateway.cluster, gateway.root / "c1/h1/checkpoints/w"
+        cluster.must(JoinPeer("gate", 2, "boot", "follower", "http://gate:1", PeerFacts(feature_level=4)))
+        enable(cluster)
+        job = gateway.place("w", program(RESUMES))
+        await gateway.says(job.job, "up")
+        await save(cluster, directory, "1")
+        await gateway.crash()
+        gateway.begin()
+        digests = [await save(cluster, directory, step) for step in "23"]
+        await eventually(lambda: {cluster.state.artifacts[digest].holders for digest in kept(cluster)} == {("gate",)})
+        assert kept(cluster) == digests[::-1]
+        cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
+        await eventually(lambda: not gateway.runners)
+        shutil.rmtree(directory)  # as on another host
+        gateway.blobs.location(digests[1]).unlink()
+        cluster.must(DropHolder(digests[1], "gate"))
+        cluster.place("w", "h1")
+        await gateway.ended("w")
+        assert cluster.work("w").metrics == {"step": "2"}
+        assert len(events(cluster, "CheckpointLost")) == 1
+        assert not list(gateway.data_dir.glob("hosts/h1/jobs/*/*.tar*"))
