@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -136,6 +137,16 @@ def test_a_node_remembers_so_many_trainings(tmp_path: Path) -> None:
         (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)
     loss_recorder.forget_oldest(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.glob("*/*")) == ["g3", "g4"]
+
+
+def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> None:
+    runs = folder.parents[1] / "losses" / CONFIG
+    for number in range(loss_recorder.RUNS):
+        (runs / f"old{number}").mkdir(parents=True)
+        os.utime(runs / f"old{number}", (1_000 + number, 1_000 + number))
+    add(folder / "stdout.log", "loss 0.5\n")
+    recorder(folder).look(1000)
+    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.RUNS))}
 
 
 def test_old_files_are_mended_one_after_another(folder: Path) -> None:
