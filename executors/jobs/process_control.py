@@ -125,22 +125,23 @@ def start(
     """
     shim.write_lease(str(job_dir), lease_ends_at_s)
     shim.write_atomically(str(job_dir / "order.json"), json.dumps({**order, "open_files": OPEN_FILES}))
-    log = str(job_dir / "shim.log")
-    pid = os.posix_spawn(
-        sys.executable,
-        [*SHIM, str(job_dir)],
-        # the variable by which a shim is found whose process was not recorded in time
-        {**_bare_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
-        file_actions=[
-            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_OPEN, 1, log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640),
-            (os.POSIX_SPAWN_DUP2, 1, 2),
-        ],
-        setsid=True,
-        setsigmask=(),
-        setsigdef=(signal.SIGTERM, signal.SIGUSR1, signal.SIGCHLD),
-    )
-    return ProcessIdentity(boot_id, pid, start_ticks(pid))
+    log = os.open(job_dir / "shim.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
+    try:
+        # Not os.posix_spawn: the interpreters of conda and uv are built without its `setsid` argument.
+        process = subprocess.Popen(
+            [*SHIM, str(job_dir)],
+            # the variable by which a shim is found whose process was not recorded in time
+            env={**_bare_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+        )
+    finally:
+        os.close(log)
+    # `reap` collects the shim. Without a return code, subprocess would later wait for a pid that may have been reused.
+    process.returncode = 0
+    return ProcessIdentity(boot_id, process.pid, start_ticks(process.pid))
 
 
 def _bare_environment() -> dict[str, str]:
@@ -237,8 +238,8 @@ def _send(pid: int, fd: int | None, number: int) -> None:
             signal.pidfd_send_signal(fd, number)
     except ProcessLookupError:
         raise
-    except OSError:
-        os.kill(pid, number)  # a container may allow pidfd_open and refuse this
+    except (AttributeError, OSError):
+        os.kill(pid, number)  # a container or a build of Python may have pidfd_open without pidfd_send_signal
 
 
 def reap(pid: int) -> None:

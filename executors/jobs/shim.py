@@ -139,12 +139,12 @@ def adopt_orphans() -> None:
     """
     if sys.platform != "linux":
         return
-    import ctypes  # not needed elsewhere, and it takes a millisecond or two
-
     try:
+        import ctypes  # not needed elsewhere, and it takes a millisecond or two
+
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    except (OSError, AttributeError):
-        pass  # a C library without prctl; orphans are still found by their environment
+    except (ImportError, OSError, AttributeError):
+        pass  # Python without ctypes, or a C library without prctl; orphans are still found by their environment
 
 
 def children() -> list[int]:
@@ -458,6 +458,7 @@ def main(job_dir: str) -> int:
         signal.signal(number, lambda *_: None)
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from the thread that started the shim
     order = read_record(f"{job_dir}/order.json")
     if order is None:
         print(f"shim: {job_dir}/order.json cannot be read", file=sys.stderr)  # noqa: T201
