@@ -35,12 +35,9 @@ VARIABLE = "_RINGRIFT_NODE_COMPLETE"
 PATIENCE_S = 1.0
 #: of more items only the newest are offered
 MOST = 200
-#: the file that a shell reads, the one that has it do so, and the line there
-FILES = {
-    "bash": ("~/.bash_completions/ringrift-node.sh", "~/.bashrc", "source '{}'"),
-    "zsh": ("~/.zfunc/_ringrift-node", "~/.zshrc", "fpath+=~/.zfunc; autoload -Uz compinit; compinit"),
-    "fish": ("~/.config/fish/completions/ringrift-node.fish", "", ""),
-}
+SHELLS = ("bash", "zsh", "fish")
+#: The script needs `compdef`. It is sourced, because through `fpath` it registers itself again and loses a Tab press.
+ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
 
 
 def _models(client: Client, config: str) -> Iterable[CompletionItem[str]]:
@@ -125,16 +122,21 @@ def answer_former(cli: click.Command, shell: str) -> bool:
 
 def _shell() -> str:
     """The shell that runs this command, or that of the user."""
-    running = Path(f"/proc/{os.getppid()}/comm").read_text().strip()
-    shell = running if running in FILES else Path(os.environ.get("SHELL", "")).name
-    if shell not in FILES:
-        raise fail(f"{shell or 'this shell'!r} is none of {', '.join(FILES)}.", EXIT_USAGE)
+    import psutil  # not needed to answer a Tab press
+
+    try:
+        running = psutil.Process(os.getppid()).name().removeprefix("-")
+    except psutil.Error:
+        running = ""
+    shell = running if running in SHELLS else Path(os.environ.get("SHELL", "")).name
+    if shell not in SHELLS:
+        raise fail(f"{shell or 'this shell'!r} is none of {', '.join(SHELLS)}.", EXIT_USAGE)
     return shell
 
 
 def _script(shell: str) -> str:
     made = get_completion_class(shell)
-    assert made is not None  # click has one for each of FILES
+    assert made is not None  # click has one for each of SHELLS
     return made(click.Command(NAME), {}, NAME, VARIABLE).source()
 
 
@@ -143,20 +145,35 @@ def show() -> None:
     click.echo(_script(_shell()))
 
 
+def _files(shell: str) -> tuple[Path, Path | None]:
+    """Return the path of a shell's completion script, and the startup file that must source it."""
+    home = Path("~").expanduser()
+    if shell == "bash":
+        return home / ".bash_completions" / f"{NAME}.sh", home / ".bashrc"
+    if shell == "zsh":
+        directory = Path(os.environ.get("ZDOTDIR") or home).absolute()
+        return directory / ".zfunc" / f"_{NAME}", directory / ".zshrc"
+    return Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / "fish" / "completions" / f"{NAME}.fish", None
+
+
 def install() -> None:
-    """Have the shell of this user complete the commands."""
+    """Install completion for this user's shell."""
     shell = _shell()
-    name, start, line = FILES[shell]
-    path = Path(name).expanduser()
+    script, startup = _files(shell)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(_script(shell))
-        if start:
-            begun, line = Path(start).expanduser(), line.format(path)
-            text = begun.read_text() if begun.exists() else ""
-            if line not in text:
-                with begun.open("a") as out:
-                    out.write(f"{'' if text.endswith(chr(10)) or not text else chr(10)}{line}\n")
+        script.parent.mkdir(parents=True, exist_ok=True)
+        script.write_text(_script(shell))
+        if startup is not None:
+            quoted = "'" + str(script).replace("'", "'\\''") + "'"
+            _append_once(startup, ZSH_LINE.format(quoted) if shell == "zsh" else f"source {quoted}")
     except OSError as error:
         raise fail(f"{error.filename} cannot be written ({error.strerror}).", EXIT_USAGE) from error
-    click.echo(f"{path} is written; Tab completes in each new {shell}")
+    click.echo(f"{script} is written; Tab completes in each new {shell}")
+
+
+def _append_once(path: Path, line: str) -> None:
+    """Append a line to a file of any encoding, unless the file has it. Raises OSError."""
+    content, encoded = path.read_bytes() if path.exists() else b"", os.fsencode(line)
+    if encoded not in content:
+        with path.open("ab") as file:
+            file.write((b"\n" if content and not content.endswith(b"\n") else b"") + encoded + b"\n")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -48,7 +49,7 @@ def tab(url: str, shell: str, *words: str) -> Result:
     )
 
 
-@pytest.mark.parametrize("shell", completion.FILES)
+@pytest.mark.parametrize("shell", completion.SHELLS)
 @pytest.mark.parametrize(
     ("words", "offered"),
     [
@@ -122,3 +123,31 @@ def test_a_shell_that_was_told_once_completes_names(url: str, tmp_path: Path, mo
     )
     env = {**os.environ, "RINGRIFT_API": url, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
     assert subprocess.run(["bash", "-c", pressed], env=env, capture_output=True, text=True).stdout == "gpu-1\n"
+
+
+@pytest.mark.skipif(shutil.which("zsh") is None, reason="zsh is not installed")
+@pytest.mark.parametrize("before", [b"# caf\xe9", b"fpath+=$ZDOTDIR/.zfunc; autoload -Uz compinit; compinit -u\n"])
+def test_every_tab_press_of_a_new_zsh_completes(tmp_path: Path, before: bytes) -> None:
+    """`before` is a .zshrc that is not UTF-8, or one like that which release 0.3.0 left."""
+    directory = tmp_path / "it's zsh"
+    directory.mkdir()
+    (directory / ".zshenv").write_text("unsetopt global_rcs\n")
+    (directory / ".zshrc").write_bytes(before)
+    env = {"HOME": str(tmp_path), "ZDOTDIR": str(directory), "SHELL": "/bin/zsh", "TERM": "xterm"}
+    env["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    for _ in range(2):
+        assert CliRunner().invoke(app, ["--install-completion"], env=env).exit_code == 0
+    assert (directory / ".zshrc").read_bytes().count(b"source") == 1
+    # After each Tab, Ctrl-A moves to the start of the line, so that the completed line is echoed into a file.
+    keys = "".join(f"ringrift-node {word}\t\x01echo >>~/lines \n" for word in ("doc", "undr", "pipel"))
+    typist = (
+        'zmodload zsh/zpty; zpty z zsh -i; zpty -r z seen "*2004h*"; zpty -wn z $1; while zpty -r z seen; do :; done'
+    )
+    subprocess.run(["zsh", "-fc", typist, "zsh", f"{keys}exit\n"], env=env, check=False, timeout=120)
+    assert (tmp_path / "lines").read_text().split()[1::2] == ["doctor", "undrain", "pipeline"]
+
+
+def test_fish_completion_follows_xdg_config_home(tmp_path: Path) -> None:
+    env = {"HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path / "xdg"), "SHELL": "/bin/fish"}
+    assert CliRunner().invoke(app, ["--install-completion"], env=env).exit_code == 0
+    assert (tmp_path / "xdg/fish/completions/ringrift-node.fish").is_file()
