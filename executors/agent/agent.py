@@ -6,6 +6,7 @@
     pass         read the assignments, plan, act            (woken, or each tick)
     heartbeat    progress and facts; leases follow the acknowledged heartbeats
     node         facts of the machine: disk, GPUs; old directories
+    self-check   a test job; the first pass waits for its result
     storage      copies of files
     losses       what trainings report
 
@@ -36,6 +37,7 @@ from executors.agent.node_programs import TOLD_LEVEL, NodePrograms
 from executors.agent.project_builds import ProjectBuilds
 from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, plan, view_of
 from executors.agent.replicate import GatewayStorage
+from executors.agent.self_check import SelfCheck
 from executors.agent.service import StorageService
 from executors.agent.steps.losses import keep_losses
 from executors.drivers.base import Driver
@@ -173,6 +175,7 @@ class Agent:
         self._last_pass_at_ms = 0
         self._start_limits = StartLimits(self.context)
         self.node = NodeFacts(self.context, self.gpus, lambda: self.runners.held_gpus())
+        self.self_check = SelfCheck(self.context)
         self.runners = JobRunners(self.context, self.node, self._start_limits, self._halt)
         self.heartbeat = Heartbeat(self.context, address, role, self.runners.renewable, send_heartbeat)
         self.storage: StorageService | GatewayStorage = StorageService(self.context)
@@ -266,7 +269,7 @@ class Agent:
         self._start_limits.seen()
         await _first(
             self._follow(),
-            self._reconcile(),
+            self._check_and_reconcile(),
             self.heartbeat.run(),
             self._maintain(),
             self.storage.run(),
@@ -295,6 +298,12 @@ class Agent:
             if reached > index:
                 index = reached
                 self._wake.set()
+
+    async def _check_and_reconcile(self) -> None:
+        await self.self_check.first(self.heartbeat.facts)
+        if refusal := self.self_check.refusal:
+            self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=self.heartbeat.facts.not_ready or refusal))
+        await _first(self._reconcile(), self.self_check.run())
 
     async def _reconcile(self) -> None:
         while True:
@@ -400,7 +409,7 @@ class Agent:
             refusal = (
                 leaving or self.context.notice or facts.not_ready or self.options.notice.refusal() or secrets[:256]
             )
-            told = replace(facts, not_ready=refusal or self._start_limits.view_problem())
+            told = replace(facts, not_ready=refusal or self.self_check.refusal or self._start_limits.view_problem())
             if (state := self._replica.live_state()) is not None:
                 await self.context.on_disk(self.context.programs.look, state.templates())
             self.heartbeat.tell(told, self._programs())

@@ -137,6 +137,8 @@ class AgentOptions:
     progress_every_s: float = 30.0
     tick_s: float = 1.0
     upkeep_every_s: float = 5.0
+    #: how soon the self-check is repeated after it or a job has failed; 0 disables the self-check
+    self_check_every_s: float = 0.0
     gpu_scan_every_s: float = 60.0
     #: shims kill this long before a lease is over
     margin_s: float = 5.0

@@ -262,6 +262,7 @@ def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
         labels=config.labels,
         transfer_bytes_per_s=config.transfer_bytes_per_s,
         release=__version__,
+        self_check_every_s=10.0,
         feature_level=SUPPORTED_FEATURE_LEVEL,
         progress_every_s=config.progress_every_s,
         program_env_file=config.program_env_file,

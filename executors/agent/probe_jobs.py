@@ -1,0 +1,117 @@
+"""Runs a short Python script the way a job runs: in a job directory, under a shim, through the machine's driver."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from executors.drivers.base import Driver
+from executors.jobs import process_control, program_env_file, shim, shim_client
+from executors.jobs.job_dir import JobDir
+from executors.jobs.logs import tail_file
+from executors.jobs.shim_client import ShimOrder
+from executors.jobs.textfiles import BadText
+from executors.storage.file_copies import remove_tree
+from statemachine.program_templates import Template
+
+#: A probe has no use for a grace period, so its lease only has to outlast its timeout by the shim's margin.
+LEASE_MARGIN_S = 1.0
+MAX_OUTPUT_LINES = 20
+
+
+class ProbeError(Exception):
+    """The reason why a probe did not complete."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeRunner:
+    """Runs probes on one machine. They take no slot, and the cluster does not know them."""
+
+    driver: Driver
+    data_dir: Path
+    #: the cores that jobs may use; empty: any
+    cpus: tuple[int, ...] = ()
+    env_file: Path | None = None
+    #: the interpreter of the scripts; empty: the one that `{python}` names in a template
+    python: str = ""
+
+    async def run(self, script: str, timeout_s: float, env: Mapping[str, str] | None = None) -> str:
+        """Run a script and return the last line that it printed. Raises ProbeError."""
+        name = f"self-check-{secrets.token_hex(6)}"
+        folder = JobDir(self.data_dir, name, 0, work=name)
+        try:
+            async with asyncio.timeout(timeout_s) as timeout:
+                return await self._run(folder, script, timeout_s, env or {})
+        except ProbeError:
+            raise
+        except Exception as error:  # finding the failures that nobody foresaw is the purpose of a probe
+            if timeout.expired():
+                raise ProbeError(f"the test job did not finish within {timeout_s:g} s") from error
+            raise ProbeError(f"the test job did not start: {type(error).__name__}: {error}") from error
+        finally:
+            with contextlib.suppress(OSError):  # the sweep of old job directories deletes what remains
+                await self.driver.clear(folder, checkpoint=name)
+                remove_tree(folder.path)
+
+    async def _run(self, folder: JobDir, script: str, timeout_s: float, env: Mapping[str, str]) -> str:
+        program = self.driver.program_context(folder)
+        template = Template(argv=(self.python or program.python, "-c", script))
+        inherited = {name: value for name, value in program.environ.items() if not name.startswith("RINGRIFT_")}
+        order = ShimOrder(
+            argv=template.argv,
+            env={**inherited, **env, "RINGRIFT_JOB_DIR": str(program.folder)},
+            cwd=str(program.folder),
+            grace_s=0.0,
+            margin_s=LEASE_MARGIN_S,
+            cpus=self.cpus,
+        )
+        variables = await asyncio.to_thread(self._prepare, folder)
+        await self.driver.populate(folder, {}, template, None)
+        lease_ends_at_s = shim.boot_s() + timeout_s + 2 * LEASE_MARGIN_S
+        process = await self.driver.start(folder.path, order, lease_ends_at_s, variables)
+        try:
+            await self.driver.wait(folder.path, process)
+        except asyncio.CancelledError:
+            with contextlib.suppress(OSError, TimeoutError):  # the lease ends it otherwise
+                async with asyncio.timeout(LEASE_MARGIN_S):
+                    await asyncio.create_task(self.driver.end(folder.path, process))
+            raise
+        await self.driver.collect(folder.path, template)
+        return await asyncio.to_thread(_output, folder.path)
+
+    def _prepare(self, folder: JobDir) -> Mapping[str, str]:
+        """Create the job directory and return the variables that the node adds to every job."""
+        process_control.private_dir(folder.path.parent)
+        process_control.private_dir(folder.path)
+        try:
+            return program_env_file.read(self.env_file) if self.env_file is not None else {}
+        except BadText:
+            return {}  # the agent reports an unreadable file separately
+
+
+def _output(folder: Path) -> str:
+    """Return the last line of a finished probe's output. Raises ProbeError if the probe failed."""
+    record = shim_client.exit_record(folder)
+    if record is None:
+        reason = _error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "it printed nothing"
+        raise ProbeError(f"the shim of the test job ended without an exit record: {reason}")
+    if record.error:
+        raise ProbeError(record.error)
+    if record.code or record.signal:
+        ending = f"was killed by signal {record.signal}" if record.signal else f"exited with code {record.code}"
+        reason = _error_line(tail_file(folder, "stderr", MAX_OUTPUT_LINES))
+        raise ProbeError(f"the test job {ending}{f': {reason}' if reason else ''}")
+    return _last_line(tail_file(folder, "stdout", MAX_OUTPUT_LINES))
+
+
+def _error_line(text: str) -> str:
+    """Return the line that names the error. After a fatal error, Python prints its threads below that line."""
+    return next((line for line in reversed(text.splitlines()) if "Error" in line), _last_line(text))
+
+
+def _last_line(text: str) -> str:
+    return text.strip().rpartition("\n")[2]

@@ -1,0 +1,93 @@
+"""Proves that a machine can run a job: when its agent starts, after a job has failed, and until a failure is fixed."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from executors.agent.context import AgentContext
+from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from statemachine.types import PeerFacts
+
+log = logging.getLogger(__name__)
+
+TEST_JOB_TIMEOUT_S = 15.0
+#: the beginning of a node's `not_ready` text while the check fails
+FAILURE_PREFIX = "its self-check failed"
+#: the limit of `PeerFacts.not_ready`
+MAX_REASON_CHARS = 256
+TEST_JOB = """
+import sys
+with open("out/self-check", "w") as file:
+    file.write("written by the test job")
+print("Python %d.%d.%d" % sys.version_info[:3])
+"""
+
+
+async def run_test_job(probes: ProbeRunner) -> str:
+    """Run the test job and return the version of its interpreter. Raises ProbeError."""
+    version = await probes.run(TEST_JOB, TEST_JOB_TIMEOUT_S)
+    if not version.startswith("Python "):
+        raise ProbeError(f"the test job printed {version!r} instead of its Python version")
+    return version
+
+
+class SelfCheck:
+    """The self-check of one agent. Belongs to the agent's event loop."""
+
+    def __init__(self, context: AgentContext) -> None:
+        self.probes = ProbeRunner(context.driver, context.data_dir, context.cpus, context.options.program_env_file)
+        #: why the node takes no work; empty unless the last check failed
+        self.refusal = ""
+        self._context = context
+        self._is_enabled = False
+        #: the agent's count of failed jobs when the last check began; None while there is no result
+        self._failed_jobs: int | None = None
+        self._lock = asyncio.Lock()
+
+    async def first(self, facts: PeerFacts) -> None:
+        """Run the first check, unless the node offers neither slots nor GPUs and therefore runs no jobs."""
+        self._is_enabled = self._context.options.self_check_every_s > 0 and bool(facts.cpu_slots or facts.gpus)
+        await self._check_if_due()
+
+    async def run(self) -> None:
+        """Repeat the check while it fails, and after a job has failed, until cancelled."""
+        if not self._is_enabled:
+            await asyncio.Future()
+        while True:
+            await asyncio.sleep(self._context.options.self_check_every_s)
+            await self._check_if_due()
+
+    async def _check_if_due(self) -> None:
+        if self._is_enabled and (self.refusal or self._failed_jobs != self._context.failed):
+            try:
+                await self.check()
+            except ProbeError:
+                return  # `refusal` has the reason
+
+    async def check(self) -> str:
+        """Run the test job now, update `refusal`, and return the version of the interpreter. Raises ProbeError."""
+        async with self._lock:
+            failed_jobs = self._context.failed
+            try:
+                version = await run_test_job(self.probes)
+            except ProbeError as error:
+                if self._context.driver.is_reachable():  # a lost connection says nothing about an SSH host
+                    self._record(str(error), failed_jobs)
+                raise
+            self._record("", failed_jobs)
+            return version
+
+    def _record(self, cause: str, failed_jobs: int) -> None:
+        self._failed_jobs = failed_jobs
+        if not self._is_enabled:
+            return
+        peer, refusal = self._context.peer, ""
+        if cause:
+            advice = f"; run `ringrift-node doctor {peer}`"
+            refusal = f"{FAILURE_PREFIX}: {cause}"[: MAX_REASON_CHARS - len(advice)] + advice
+        if cause and refusal != self.refusal:
+            log.error("event=self_check_failed peer=%s error=%s", peer, cause)
+        elif self.refusal and not cause:
+            log.info("event=self_check_passed peer=%s", peer)
+        self.refusal = refusal

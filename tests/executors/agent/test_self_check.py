@@ -1,0 +1,131 @@
+"""A node proves that it can run a job, takes no work while it cannot, and recovers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_test_job
+from executors.drivers.local import LocalDriver
+from executors.jobs import process_control, shim
+from statemachine.alarms.current import alarms
+from statemachine.schema.work import WorkStatus
+from tests.executors import hosts
+from tests.executors.agents import GAMES, OPTIONS, Node, node, program
+from tests.executors.memory import eventually
+from tests.support.sshd import Sshd
+
+CHECKED = replace(OPTIONS, self_check_every_s=0.05)
+
+
+def refusal(one: Node | hosts.Site, peer: str = "n1") -> str:
+    return one.cluster.state.peers[peer].facts.not_ready
+
+
+def unforeseen(monkeypatch: pytest.MonkeyPatch) -> str:
+    def start(*_: Any) -> None:
+        raise NotImplementedError("setsid unavailable " + "x" * 500)
+
+    monkeypatch.setattr(process_control, "start", start)
+    return "setsid unavailable"
+
+
+def broken_shim(monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setattr(process_control, "SHIM", (sys.executable, "-c", "import no_such_module"))
+    return "no_such_module"
+
+
+def broken_environment(monkeypatch: pytest.MonkeyPatch) -> str:
+    monkeypatch.setenv("PYTHONHOME", "/nonexistent")
+    return "encodings"
+
+
+@pytest.mark.parametrize("fault", [unforeseen, broken_shim, broken_environment])
+async def test_a_node_that_cannot_run_a_job_takes_no_work_until_the_cause_is_gone(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Callable[[pytest.MonkeyPatch], str]
+) -> None:
+    cause = fault(monkeypatch)
+    async with node(tmp_path, options=CHECKED) as one:
+        await eventually(lambda: refusal(one))
+        assert refusal(one).startswith(FAILURE_PREFIX)
+        assert len(refusal(one)) <= MAX_REASON_CHARS
+        assert [alarm.kind for alarm in alarms(one.cluster.state) if cause in str(alarm)] == ["not_ready"]
+        monkeypatch.undo()
+        await eventually(lambda: not refusal(one))
+        one.granted(program(GAMES))
+        await eventually(lambda: one.cluster.state.work["w"].status is WorkStatus.COMPLETED)
+
+
+async def test_a_job_placed_before_the_first_result_is_handed_back_unstarted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    placed = asyncio.Event()
+
+    async def fail_after_placement(_: ProbeRunner) -> str:
+        await placed.wait()
+        raise ProbeError("broken")
+
+    monkeypatch.setattr("executors.agent.self_check.run_test_job", fail_after_placement)
+    async with node(tmp_path, options=CHECKED) as one:
+        one.granted(program(GAMES))
+        placed.set()
+        await eventually(lambda: one.cluster.state.work["w"].status is WorkStatus.PENDING)
+        assert (one.agent.status().started, one.agent.status().failed) == (0, 0)
+
+
+async def test_a_failed_job_triggers_the_check(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with node(tmp_path, options=CHECKED) as one:
+        await eventually(lambda: one.agent.status().last_pass_at_ms)
+        assert not list((tmp_path / "jobs").iterdir()) + list((tmp_path / "checkpoints").iterdir())
+        cause = broken_environment(monkeypatch)
+        one.granted(program(GAMES))
+        await eventually(lambda: cause in refusal(one))
+
+
+async def test_a_node_without_slots_and_gpus_is_not_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    unforeseen(monkeypatch)
+    async with node(tmp_path, options=replace(CHECKED, cpu_slots=0)) as one:
+        await eventually(lambda: one.agent.status().last_pass_at_ms)
+        assert not one.agent.status().not_ready
+
+
+async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    variables = tmp_path / "programs.env"
+    variables.touch(mode=0o600)
+    variables.write_text("PYTHONHOME=/nonexistent\n")
+    monkeypatch.setattr(hosts, "OPTIONS", replace(hosts.OPTIONS, self_check_every_s=0.05, program_env_file=variables))
+    async with hosts.site(server, tmp_path) as one:
+        await eventually(lambda: "encodings" in refusal(one, "h1"))
+        variables.write_text("")
+        await eventually(lambda: not refusal(one, "h1") and not one.over_there())
+
+
+async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) -> None:
+    with ThreadPoolExecutor(2) as threads:
+        probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
+        with pytest.raises(ProbeError, match="did not finish"):
+            await probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)})
+    await eventually(lambda: not shim.find_marked(str(tmp_path), "PROBE"))
+    assert not list((tmp_path / "jobs").iterdir())
+
+
+async def test_jobs_start_without_posix_spawn_and_with_no_signal_blocked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr(os, "posix_spawn")
+    block = (signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGCHLD})
+    with ThreadPoolExecutor(2, initializer=signal.pthread_sigmask, initargs=block) as threads:
+        probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
+        assert await run_test_job(probes) == "Python {}.{}.{}".format(*sys.version_info)
+        script = "import os, signal; print(len(signal.pthread_sigmask(0, ())), os.getsid(0) == os.getppid())"
+        assert await probes.run(script, 60) == "0 True"
