@@ -36,6 +36,7 @@ from ringrift_cluster.monitoring.alarms import KnownWorries
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.kept import Kept
 from ringrift_cluster.monitoring.ratings import Ratings
+from ringrift_cluster.protocol.doctor import DoctorReport
 from ringrift_cluster.protocol.pipeline import Pipeline
 from ringrift_cluster.protocol.relay import OwnChannel
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
@@ -191,6 +192,8 @@ class Services:
     learn: Callable[[], Awaitable[Learner]] | None = None
     #: this node's GPUs in full, as of the last look
     gpus: Callable[[], Sequence[Telemetry]] = tuple
+    #: runs the checks of `doctor` for this node or one of its SSH hosts
+    doctor: Callable[[str], Awaitable[DoctorReport]] | None = None
     #: what autoscaling decided last; None: this node does not lead
     scaling: Callable[[], ScalingDecision | None] = lambda: None
     #: figures over time; None: this node does not vote

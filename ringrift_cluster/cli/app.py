@@ -23,6 +23,7 @@ COMMANDS = {
         "status": ("Is all well? Alarms, games so far, champions.", "status", "status"),
         "peers": ("The nodes: which are alive, busy, idle or drained.", "nodes", "peers"),
         "why": ("Why does a node idle, or an item wait?", "why", "why"),
+        "doctor": ("Check this machine or a node, and show how to fix it.", "doctor", "doctor"),
         "jobs": ("What runs now, and on which node.", "work", "jobs"),
         "logs": ("What the program of a job or an item printed.", "work", "logs"),
         "losses": ("How a config's trainings went, and files for TensorBoard.", "losses", "losses"),
@@ -86,7 +87,7 @@ Begin with `demo`, which needs one machine, or with `fleet create`. Of a cluster
 names what is wrong. `COMMAND --help` says more."""
 EXIT_CODES = (
     "Exit codes: 0 done, 1 refused by the cluster, 2 wrong command line or settings, 3 no node answered or the"
-    " cluster cannot now, 4 outcome unknown, 5 not found."
+    " cluster cannot now, 4 outcome unknown, 5 not found, 6 a check of `doctor` failed."
 )
 
 

@@ -31,6 +31,7 @@ from ringrift_cluster.fleet.scaling import Autoscaler, ClusterAccess
 from ringrift_cluster.monitoring.alarm_webhook import Alerts
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.divergence_check import DivergenceCheck
+from ringrift_cluster.node.doctor.reports import Doctor
 from ringrift_cluster.node.leadership import Leadership
 from ringrift_cluster.node.lifecycle import (
     EXIT_SETUP,
@@ -349,6 +350,7 @@ class Node:
             heartbeats=heartbeats,
             agent=agent.status,
             gpus=agent.gpus,
+            doctor=Doctor(config, replica, agents, http).examine,
             files=Files(
                 agents.blobs,
                 Logs(config.data_dir),

@@ -128,6 +128,7 @@ ALLOWED_REQUESTS = (
     AllowedRequest("GET", "/admin/health", Scope.READ),
     AllowedRequest("POST", "/admin/shutdown", Scope.ADMIN),
     AllowedRequest("POST", "/admin/restart", Scope.ADMIN),
+    AllowedRequest("POST", "/admin/doctor", Scope.ADMIN),
     AllowedRequest("POST", "/workload/try", Scope.ADMIN),
 )
 

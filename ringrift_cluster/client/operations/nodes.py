@@ -12,6 +12,7 @@ from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Flow, Session
 from ringrift_cluster.protocol.admin import RestartOrder, Shutdown, ShuttingDown
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled, View
+from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
 from ringrift_cluster.protocol.fleet import Fleet, MachineChange, MachineChanges, Recommendations
 from ringrift_cluster.protocol.peers import (
     Drain,
@@ -43,6 +44,13 @@ class NodeOperations(Resource):
     @operation
     def peer(self, node_id: str, view: View = View()) -> Flow[PeerView]:
         return self.session.get(path_of("peers", node_id), PeerView, view)
+
+    @operation
+    def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
+        """Check a node or an SSH host; by default the node that answers. A failed check raises nothing."""
+        body, headers = msgspec.json.encode(DoctorRequest(node_id)), {"content-type": "application/json"}
+        answer = yield from self.session.ask("POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S)
+        return msgspec.json.decode(answer.body, type=DoctorReport)
 
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:

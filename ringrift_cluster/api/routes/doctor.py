@@ -1,0 +1,55 @@
+"""Examine a node on demand."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+
+import msgspec
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from ringrift_cluster.api.dependencies import ADMIN, Body, CurrentCall
+from ringrift_cluster.api.forward import ForwardedResponse, is_other_node, post_to_node
+from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.protocol.doctor import DoctorReport, DoctorRequest
+from ringrift_cluster.protocol.problems import Problem
+from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
+from ringrift_cluster.relay.protocol import BEAT_S
+from statemachine.errors import Code
+
+router = APIRouter(tags=["admin"], route_class=ApiRoute)
+
+
+@router.post("/admin/doctor", dependencies=[ADMIN], responses=refuses("unreachable", Code.NOT_FOUND))
+async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
+    """Check a node: its interpreter, job start, GPUs, disk, clock and connections to the voters.
+
+    The status is 200 also when a check fails; see `healthy`. Testing torch can take minutes, during which the node
+    sends blank lines before the JSON document. An SSH host is examined by its gateway.
+    """
+    services = call.services
+    node_id = body.node_id or services.replica.status().node_id
+    # Without a quorum the last known state is good enough: that is when the check is needed most.
+    state = services.replica.live_state()
+    host = state.host(node_id) if state is not None else None
+    examiner = host.gateway if host is not None else node_id
+    if is_other_node(call, examiner):
+        if RELAYED_CALLER in call.scope:
+            raise Problem(Code.NOT_FOUND, f"this node is not the gateway of {node_id!r}; try again in a moment")
+        return await post_to_node(call, examiner, "/admin/doctor", body)
+    if services.doctor is None:
+        raise Problem(Code.NOT_FOUND, "this node has no agent to examine")
+    examination = asyncio.ensure_future(services.doctor(node_id))
+
+    async def pieces() -> AsyncGenerator[bytes, None]:
+        # Whitespace is valid before a JSON document, and keeps the read timeouts along the way from expiring.
+        while not (await asyncio.wait([examination], timeout=BEAT_S))[0]:
+            yield b"\n"
+        yield msgspec.json.encode(examination.result())
+
+    async def cancel() -> None:
+        examination.cancel()
+
+    return ForwardedResponse(pieces(), cancel, "application/json")

@@ -1,0 +1,8 @@
+"""The checks of `ringrift-node doctor`.
+
+reports   runs all checks, for a running node or for a machine without one
+jobs      the interpreter and the test job
+gpus      GPUs against the driver and torch
+disk      free space and the capabilities of the file system
+network   connections to the voters, and the clock
+"""

@@ -1,0 +1,125 @@
+"""Checks the free space of a data directory, and that its file system can do what a node needs."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import sqlite3
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path
+
+import psutil
+
+from executors.machine.disk_floor import DiskFloor
+from executors.machine.host import GIB, Disk
+from executors.storage.disk_errors import trouble_with
+from executors.storage.durable_files import sync_directory, write_atomically
+from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+
+#: SQLite's write-ahead log is not safe on these
+NETWORK_TYPES = frozenset(
+    {
+        "9p",
+        "afpfs",
+        "beegfs",
+        "ceph",
+        "cifs",
+        "fuse.glusterfs",
+        "fuse.sshfs",
+        "gpfs",
+        "lustre",
+        "nfs",
+        "nfs4",
+        "smb3",
+        "smbfs",
+    }
+)
+MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
+#: a Python environment with torch alone has tens of thousands of files
+MIN_FREE_INODES = 50_000
+MOVE = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
+
+
+def check_space(disk: Disk, floor: DiskFloor, place: str) -> DoctorCheck:
+    """Compare the free space of a disk with the floor below which a node takes no work."""
+    if shortage := floor.shortage(disk.free_bytes, disk.total_bytes):
+        fix = "free space there, or lower disk_floor_gib or disk_floor_percent"
+        return DoctorCheck("disk", CheckStatus.FAILED, f"{place}: {shortage}", fix)
+    detail = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"
+    return DoctorCheck("disk", CheckStatus.OK, detail)
+
+
+def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
+    """Try the operations of a node in a temporary directory below `directory`, and inspect its mount. Blocks."""
+    kind, options = mount_of(directory)
+    place = f"{directory} ({kind})" if kind else str(directory)
+    checks = [*_try_operations(directory, place), *_mount_problems(place, kind, options, is_voter=is_voter)]
+    with contextlib.suppress(OSError):  # the operations have reported an unusable directory
+        usage = os.statvfs(directory)
+        if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # some file systems have no fixed number of inodes
+            status = CheckStatus.WARNING if usage.f_favail else CheckStatus.FAILED
+            fix = "delete small files there; `du --inodes` finds them"
+            checks.append(DoctorCheck("filesystem", status, f"{place} has only {usage.f_favail} free inodes", fix))
+    return checks or [DoctorCheck("filesystem", CheckStatus.OK, f"{place} supports syncs, locks, links and SQLite")]
+
+
+def mount_of(directory: Path) -> tuple[str, list[str]]:
+    """Return the type and the options of the mount that holds a directory; both are empty if it is unknown."""
+    path = directory.resolve()
+    mounts = [mount for mount in psutil.disk_partitions(all=True) if path.is_relative_to(mount.mountpoint)]
+    # Of several mounts at one place, the last one is visible.
+    mount = max(reversed(mounts), key=lambda mount: len(mount.mountpoint), default=None)
+    return (mount.fstype, mount.opts.split(",")) if mount else ("", [])
+
+
+def _mount_problems(place: str, kind: str, options: list[str], *, is_voter: bool) -> Iterable[DoctorCheck]:
+    # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
+    status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
+    if kind in NETWORK_TYPES:
+        yield DoctorCheck("filesystem", status, f"{place} is a network file system, where SQLite is not safe", MOVE)
+    if kind in MEMORY_TYPES:
+        yield DoctorCheck("filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE)
+    if "noexec" in options:
+        detail = f"{place} is mounted noexec, so programs and environments of projects cannot run from it"
+        yield DoctorCheck("filesystem", CheckStatus.WARNING, detail, f"remount it with `exec`, or {MOVE}")
+
+
+def _try_operations(directory: Path, place: str) -> Iterable[DoctorCheck]:
+    try:
+        scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
+    except OSError as error:
+        detail = f"{place} is not writable: {error.strerror}"
+        yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, str(trouble_with(directory, error)))
+        return
+    operations = {"sync a file": _sync, "lock a file": _lock, "create a symbolic link": _link, "use SQLite": _sqlite}
+    with scratch as name:
+        for description, operation in operations.items():
+            try:
+                operation(Path(name))
+            except (OSError, sqlite3.Error) as error:
+                detail = f"cannot {description} in {place}: {error}"
+                yield DoctorCheck("filesystem", CheckStatus.FAILED, detail, f"unless the disk is full, {MOVE}")
+
+
+def _sync(scratch: Path) -> None:
+    write_atomically(scratch / "synced", bytes(4096))
+    sync_directory(scratch)
+
+
+def _lock(scratch: Path) -> None:
+    with (scratch / "locked").open("w") as file:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _link(scratch: Path) -> None:
+    (scratch / "link").symlink_to("synced")
+
+
+def _sqlite(scratch: Path) -> None:
+    with contextlib.closing(sqlite3.connect(scratch / "test.sqlite", isolation_level=None)) as database:
+        (mode,) = database.execute("PRAGMA journal_mode=WAL").fetchone()
+        if mode != "wal":
+            raise sqlite3.OperationalError("the write-ahead log is not available")
+        database.execute("CREATE TABLE test (value)")

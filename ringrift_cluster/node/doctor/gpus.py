@@ -1,0 +1,140 @@
+"""Checks that torch can compute on the GPUs that a node offers. torch runs in a probe, never in this process."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+from executors.agent.probe_jobs import ProbeError, ProbeRunner
+from executors.drivers.local import LocalDriver
+from executors.machine import torch_builds
+from executors.machine.torch_builds import Capability
+from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
+from statemachine.errors import UNDECODABLE
+from statemachine.types import Gpu, PeerFacts
+
+#: the first import of a CUDA build of torch reads gigabytes from the disk
+TORCH_TIMEOUT_S = 120.0
+#: Prints a `TorchResult`. It also runs on SSH hosts, which may have Python 3.8.
+TORCH_PROBE = """
+import importlib.util, json, sys
+result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
+try:
+    import torch
+    result.update(version=str(torch.__version__), cuda=torch.version.cuda or "")
+    if torch.version.cuda:
+        torch.cuda.init()
+        result["capability"] = torch.cuda.get_device_capability(0)
+        matrix = torch.ones(8, 8, device="cuda")
+        result["computed"] = (matrix @ matrix).sum().item() == 512
+except Exception as error:
+    result["error"] = (str(error).strip() or type(error).__name__).splitlines()[0][:300]
+print(json.dumps(result))
+"""
+#: errors of a GPU that works but is fully used by other processes
+BUSY_ERRORS = ("out of memory", "busy or unavailable", "ALLOC_FAILED")
+#: errors that another build of torch fixes
+BUILD_ERRORS = ("no kernel image", "too old", "driver version is insufficient", "ARCH_MISMATCH")
+DRIVER_FIX = "check `nvidia-smi` and `dmesg` on the machine; reload the NVIDIA driver or reboot"
+
+
+class TorchResult(msgspec.Struct, frozen=True):
+    """What torch did on one GPU."""
+
+    python: str
+    installed: bool
+    version: str = ""
+    #: the CUDA version that torch was built for; empty for the CPU build
+    cuda: str = ""
+    capability: Capability | None = None
+    computed: bool = False
+    error: str = ""
+
+
+async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[DoctorCheck]:
+    """Check each GPU in `facts`. `probes` is None if no job can start."""
+    gpus = [gpu for gpu in facts.gpus if not gpu.uuid.startswith("MPS-")]
+    if not gpus:
+        return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
+    checks = [
+        DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: {gpu.fault}", DRIVER_FIX) for gpu in gpus if gpu.fault
+    ]
+    usable = [gpu for gpu in gpus if not gpu.fault]
+    if probes is None:
+        return [*checks, DoctorCheck("gpu", CheckStatus.SKIPPED, "torch was not tested, because no job can start")]
+    results: list[tuple[Gpu, TorchResult]] = []
+    # One process for each GPU, as for jobs: a process sees only one MIG instance.
+    for gpu in usable:
+        try:
+            line = await probes.run(TORCH_PROBE, TORCH_TIMEOUT_S, {"CUDA_VISIBLE_DEVICES": gpu.uuid})
+            result = msgspec.json.decode(line, type=TorchResult)
+        except (ProbeError, *UNDECODABLE) as error:
+            checks.append(DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: testing torch: {error}", DRIVER_FIX))
+            continue
+        results.append((gpu, result))
+        if not result.cuda:
+            break  # the other GPUs would give the same result
+    capabilities = {result.capability for _, result in results if result.capability}
+    if results and isinstance(probes.driver, LocalDriver):
+        capabilities.update(await asyncio.to_thread(_local_capabilities, usable))
+    return [*checks, *_judge(results, facts, sorted(capabilities))]
+
+
+def _label(gpu: Gpu) -> str:
+    return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
+
+
+def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
+    """Ask the driver for compute capabilities, which an unsuitable build of torch cannot report. Blocks."""
+    with contextlib.suppress(torch_builds.DriverQueryError):
+        return torch_builds.query_driver(",".join(gpu.part_of or gpu.uuid for gpu in gpus))[1]
+    return []
+
+
+def _judge(
+    results: Sequence[tuple[Gpu, TorchResult]], facts: PeerFacts, capabilities: Sequence[Capability]
+) -> Iterator[DoctorCheck]:
+    driver_cuda = _driver_cuda(facts)
+    driver = f"driver {facts.gpu_driver} (CUDA {driver_cuda})"
+    for gpu, result in results:
+        install = _install_advice(driver_cuda, capabilities, facts.platform.partition("-")[2], result.python)
+        torch = f"torch {result.version} (CUDA {result.cuda})"
+        failure = f"{_label(gpu)}: {torch} fails with {driver}: {result.error or 'a matrix product was wrong'}"
+        if result.computed:
+            status, detail, fix = CheckStatus.OK, f"{_label(gpu)}: {torch} computes with {driver}", ""
+        elif not result.installed:
+            status, detail = CheckStatus.WARNING, f"{result.python} has no torch"
+            fix = f"unless all GPU jobs bring their own environment, {install}"
+        elif not result.version:
+            status, detail, fix = CheckStatus.FAILED, f"{result.python} cannot import torch: {result.error}", install
+        elif not result.cuda:
+            detail = f"{result.python} has torch {result.version}, a build without CUDA, so it cannot use any GPU"
+            status, fix = CheckStatus.FAILED, install
+        elif any(phrase in result.error for phrase in BUSY_ERRORS):
+            status, detail, fix = CheckStatus.WARNING, failure, "the GPU is in use; repeat the check when it is idle"
+        else:
+            is_too_new = _major(result.cuda) > _major(driver_cuda)
+            is_wrong_build = is_too_new or any(phrase in result.error for phrase in BUILD_ERRORS)
+            status, detail, fix = CheckStatus.FAILED, failure, install if is_wrong_build else DRIVER_FIX
+        yield DoctorCheck("gpu", status, detail, fix)
+
+
+def _major(version: str) -> int:
+    major = version.partition(".")[0]
+    return int(major) if major.isdecimal() else 0
+
+
+def _driver_cuda(facts: PeerFacts) -> str:
+    """Return the CUDA version that the driver supports. SSH hosts report only the version of the driver."""
+    supported = [cuda for cuda, driver in torch_builds.MINIMUM_DRIVER.items() if _major(facts.gpu_driver) >= driver]
+    return facts.cuda or str(max(supported, default=min(torch_builds.MINIMUM_DRIVER) - 1))
+
+
+def _install_advice(driver_cuda: str, capabilities: Sequence[Capability], architecture: str, python: str) -> str:
+    try:
+        return f"run `{torch_builds.choose_build(driver_cuda, capabilities, architecture).install_command(python)}`"
+    except torch_builds.NoTorchBuildError as error:
+        return str(error)

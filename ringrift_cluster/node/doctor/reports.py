@@ -1,0 +1,160 @@
+"""Runs all checks: for a running node and its SSH hosts, or for a machine on which no node needs to run."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import platform
+import shutil
+import socket
+import ssl
+import sys
+import tempfile
+from collections.abc import Awaitable, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx
+
+from executors.agent.agent import Agent
+from executors.agent.probe_jobs import ProbeRunner
+from executors.agent.self_check import run_test_job
+from executors.drivers.local import LocalDriver
+from executors.machine.disk_floor import DiskFloor
+from executors.machine.gpu_driver import NvmlScanner, TimeLimitedScanner
+from executors.machine.host import GIB, Disk
+from ringrift_cluster.config.derived_config import NodeConfig, node_config
+from ringrift_cluster.config.node_settings import Settings, load
+from ringrift_cluster.node.doctor import disk, gpus, jobs
+from ringrift_cluster.node.doctor.network import VoterAddress, check_network
+from ringrift_cluster.node.local_agent import Agents
+from ringrift_cluster.node.role import known_voters, voter_urls
+from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck, DoctorReport
+from ringrift_cluster.security.tls import Tls
+from statemachine.replica import Replica
+from statemachine.types import PeerFacts
+
+
+class Doctor:
+    """Examines a running node, or an SSH host that it is the gateway of."""
+
+    def __init__(self, config: NodeConfig, replica: Replica, agents: Agents, http: httpx.AsyncClient) -> None:
+        self._config = config
+        self._replica = replica
+        self._agents = agents
+        self._http = http
+        #: one examination at a time, because each may load torch
+        self._lock = asyncio.Lock()
+
+    async def examine(self, node_id: str) -> DoctorReport:
+        """Run all checks for this node or one of its SSH hosts."""
+        async with self._lock:
+            checks = await (self._examine_node() if node_id == self._config.node_id else self._examine_host(node_id))
+        return DoctorReport.of(node_id, checks)
+
+    async def _examine_node(self) -> list[DoctorCheck]:
+        local, is_voter = self._agents.local, self._replica.status().votes
+        if local.agent is None:
+            fix = "fix the other failures in this report; the node's log has details"
+            job_checks = [DoctorCheck("job", CheckStatus.FAILED, local.status().not_ready, fix)]
+        else:
+            job_checks = await _check_agent(local.agent)
+        return [
+            jobs.check_interpreter(),
+            *job_checks,
+            *await asyncio.to_thread(_check_storage, self._config, self._config.data_dir, is_voter),
+            *await check_network(self._http, self._voters(is_voter)),
+        ]
+
+    def _voters(self, is_voter: bool) -> list[VoterAddress]:
+        """List the other voters. A node may use the address in the log or the one in its settings."""
+        state = self._replica.live_state()
+        raft = {voter.node: voter.raft for voter in state.voters.voters} if state and is_voter else {}
+        configured = {member.id: member.url for member in self._config.voters}
+        return [
+            VoterAddress(name, tuple(dict.fromkeys((url, configured.get(name, url)))), raft.get(name, ""))
+            for name, url in sorted(voter_urls(self._replica, self._config.voters).items())
+        ]
+
+    async def _examine_host(self, name: str) -> list[DoctorCheck]:
+        host = self._agents.gateway.hosts.get(name)
+        agent = host.agent if host is not None else None
+        if agent is None or not agent.context.driver.is_reachable() or not agent.status().joined:
+            gateway = self._config.node_id
+            detail = f"the gateway {gateway} has no SSH connection to {name}"
+            fix = f"check the host and the setting host/{name}; the log of {gateway} has the SSH error"
+            return [DoctorCheck("job", CheckStatus.FAILED, detail, fix)]
+        space = disk.check_space(agent.context.driver.disks()[0], self._agents.disk_floor, name)
+        return [*await _check_agent(agent), space]
+
+
+async def _check_agent(agent: Agent) -> list[DoctorCheck]:
+    facts = agent.heartbeat.facts
+    if not facts.cpu_slots and not facts.gpus:
+        return [
+            DoctorCheck(name, CheckStatus.SKIPPED, "the node offers no slots and no GPUs") for name in ("job", "gpu")
+        ]
+    return await _check_jobs(agent.self_check.check(), agent.self_check.probes, facts)
+
+
+async def _check_jobs(test_job: Awaitable[str], probes: ProbeRunner, facts: PeerFacts) -> list[DoctorCheck]:
+    job = await jobs.check_job(test_job, probes.env_file)
+    return [job, *await gpus.check_gpus(facts, probes if job.status is CheckStatus.OK else None)]
+
+
+def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[DoctorCheck]:
+    floor = DiskFloor(config.disk_floor_percent, int(config.disk_floor_gib * GIB))
+    try:
+        usage = shutil.disk_usage(directory)
+    except OSError as error:
+        fix = "mount the disk of the data directory, or correct data_dir, and restart the node"
+        return [DoctorCheck("disk", CheckStatus.FAILED, f"{directory}: {error.strerror}", fix)]
+    space = disk.check_space(Disk(usage.free, usage.total), floor, str(directory))
+    return [space, *disk.check_file_system(directory, is_voter=is_voter)]
+
+
+async def examine_machine(flags: Mapping[str, object], file: Path | None = None, python: str = "") -> DoctorReport:
+    """Run all checks in this process, leaving nothing behind. Raises SettingsError and TlsError.
+
+    The settings are read as by `serve`, but need not name a cluster. `python` is the interpreter for the test job and
+    torch; empty means that of this process.
+    """
+    config = load(flags, file)
+    node_id, is_voter = socket.gethostname(), os.path.lexists(config.data_dir / "raft")
+    voters: list[VoterAddress] = []
+    verify: ssl.SSLContext | bool = True
+    if config.cluster:
+        config = node_config(flags, file)
+        node_id, is_voter = config.node_id, config.is_voter
+        raft = {member.id: member.raft_address for member in config.voters if is_voter}
+        voters = [VoterAddress(name, (url,), raft.get(name, "")) for name, url in sorted(known_voters(config).items())]
+        verify = Tls(config.tls).http_client if config.tls is not None else True
+    # Before the first start, the data directory does not exist; it will be on the disk of its nearest ancestor.
+    data_dir = config.data_dir.absolute()
+    directory = next(path for path in (data_dir, *data_dir.parents) if os.path.lexists(path))
+    async with httpx.AsyncClient(verify=verify, trust_env=False) as http:
+        checks = [
+            jobs.check_interpreter(),
+            *await _check_local_jobs(config, directory, python),
+            *_check_storage(config, directory, is_voter),
+            *await check_network(http, voters),
+        ]
+    return DoctorReport.of(node_id, checks)
+
+
+async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
+    with contextlib.closing(TimeLimitedScanner(NvmlScanner())) as scanner:
+        scan = scanner.scan()
+    machine = f"{sys.platform}-{platform.machine()}"
+    facts = PeerFacts(platform=machine, gpus=scan.gpus, gpu_driver=scan.driver, cuda=scan.cuda)
+    # A directory of its own keeps the probes apart from a node that may be running.
+    try:
+        scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
+    except OSError:
+        job = DoctorCheck("job", CheckStatus.SKIPPED, f"{directory} is not writable")
+        return [job, *await gpus.check_gpus(facts, None)]
+    with scratch as name, ThreadPoolExecutor(2) as threads:
+        driver = LocalDriver(Path(name), threads, threads)
+        probes = ProbeRunner(driver, Path(name), env_file=config.program_env_file, python=python)
+        return await _check_jobs(run_test_job(probes), probes, facts)
