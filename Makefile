@@ -32,7 +32,7 @@ EXAMPLES ?= 100
 QUICK := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
 
-.PHONY: demo test checks suite coverage lint state constraints lowest fleet scripts simulate simulate-proof nemesis nat chaos voters upgrade fuzz bench clean help
+.PHONY: demo test checks suite coverage lint state constraints lowest fleet scripts simulate simulate-proof nemesis nat chaos voters upgrade pythons macos fuzz bench clean help
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /	/'
@@ -59,7 +59,7 @@ demo: $(DEMO) ## start a cluster on this machine and watch it learn (ARGS="--unt
 test: checks suite ## everything that guards a change, in under 15 minutes on 2 cores
 
 checks: $(STAMP)
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync lint state
+	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint state
 
 suite: $(STAMP)
 	@echo "== tests"
@@ -125,6 +125,12 @@ voters: $(STAMP) ## voters of real processes restarted, replaced, removed and mo
 upgrade: $(STAMP) ## a cluster of an earlier commit upgraded, put back and upgraded again while it works, five minutes: FROM=9335fff
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # which only the commands of earlier releases need
 	$(BIN)/python -m tests.upgrade $(FROM)
+
+pythons: $(STAMP) ## a node and jobs on conda-forge's oldest and newest Python and Debian's (needs micromamba; downloads)
+	$(BIN)/python -m tests.interpreters $(ARGS)
+
+macos: $(STAMP) ## the tests of the commands with the Linux-only calls removed
+	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/adoption
 
 fuzz: $(STAMP) ## hostile requests and connections, longer than make test: EXAMPLES=100
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
