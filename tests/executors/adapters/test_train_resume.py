@@ -1,4 +1,4 @@
-"""Which checkpoint of RingRift's trainer a training resumes from."""
+"""Which checkpoint of RingRift's trainer a training resumes from, and which are deleted."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.adapters.train import resume_point
+from executors.adapters.train import delete_averaging_files, prune, resume_point
 
 
 @pytest.mark.parametrize(
@@ -29,3 +29,15 @@ def test_the_newest_checkpoint_with_an_epoch_left_is_chosen(
         os.utime(path, (time, time))
     chosen = resume_point(tmp_path, ["--epochs", "3", "--seed", "1", "--epochs=20"])
     assert chosen == (expected and tmp_path / f"checkpoint_{expected}.pth")
+
+
+def test_only_periodic_checkpoints_with_two_complete_successors_are_deleted(tmp_path: Path) -> None:
+    outdated = {"checkpoint_epoch_8.pth", "checkpoint_epoch_8_early_stopping.pth"}
+    needed = {"checkpoint_epoch_9.pth", "checkpoint_epoch_10.pth", "checkpoint_epoch_11.pth.tmp", "avg_ckpt_1.pt"}
+    needed |= {"checkpoint_epoch_12_early_stopping.pth", "checkpoint_emergency_epoch_1.pth", "best_epoch_1.pth"}
+    for name in outdated | needed:
+        (tmp_path / name).touch()
+    prune(tmp_path)
+    assert {path.name for path in tmp_path.iterdir()} == needed
+    delete_averaging_files(tmp_path)
+    assert {path.name for path in tmp_path.iterdir()} == needed - {"avg_ckpt_1.pt"}

@@ -11,6 +11,7 @@ from standing_in import board, pace, parser
 made = parser(
     *("board-type", "num-players", "model-version", "epochs", "batch-size", "learning-rate", "save-path", "data-path"),
     *("init-weights", "checkpoint-dir", "max-data-age-hours", "resume", "seed", "outcome-weight-scale"),
+    "checkpoint-interval",
     flags=("allow-stale-data", "enable-outcome-weighted-policy"),
 )
 args = made.parse_args()
