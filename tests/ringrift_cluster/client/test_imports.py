@@ -24,9 +24,9 @@ COMMANDS = (
     "ringrift_cluster.old_clients",
 )
 #: what others made, of all that a command needs; each was chosen because it is quick to import
-OTHERS = {"click", "httptools", "msgspec", "typing_extensions"}
+OTHERS = {"click", "msgspec", "typing_extensions"}
 #: of Python itself what takes long, and what a command that shows something plainly does not need
-SLOW = {"asyncio", "difflib", "email", "http", "multiprocessing", "shutil", "ssl", "subprocess", "unittest", "xml"}
+SLOW = {"asyncio", "difflib", "multiprocessing", "shutil", "subprocess", "unittest", "xml"}
 LIGHT = {
     "executors.backoff",
     "executors.jobs",
