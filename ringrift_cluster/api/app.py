@@ -82,7 +82,11 @@ ROUTERS = (
 
 def routes() -> list[ApiRoute]:
     """All routes of the API."""
-    own = [route for router in ROUTERS for route in router.routes if isinstance(route, ApiRoute)]
+    declared = [route for router in ROUTERS for route in router.routes]
+    own = [route for route in declared if isinstance(route, ApiRoute)]
+    if len(own) < len(declared):
+        unserved = next(route for route in declared if not isinstance(route, ApiRoute))
+        raise TypeError(f"{unserved} would not be served; declare it on an APIRouter with route_class=ApiRoute")
     return own + [route.under(path) for path, now in ALIASES.items() for route in own if route.path == now]
 
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import Annotated, TypeVar
 
 from fastapi import Depends, Security
+from fastapi.dependencies.models import Dependant
 from fastapi.security import HTTPBearer
 
 from ringrift_cluster.api.call import Call
@@ -41,6 +42,12 @@ ADMIN = Security(_token, scopes=[Scope.ADMIN])
 JOIN = Security(_token, scopes=[Scope.JOIN])
 #: `dependencies=[READ, STREAM]`: one of the bounded number of streams, until the answer is over
 STREAM = Depends(_given)
+
+
+def unsupported_dependencies(dependant: Dependant) -> list[str]:
+    """Name the dependencies of a route that `ApiRoute` does not implement. FastAPI's resolver never runs them."""
+    calls = (dependency.call for dependency in dependant.dependencies)
+    return [getattr(call, "__name__", repr(call)) for call in calls if call is not _given and call is not _token]
 
 
 @contextmanager

@@ -7,6 +7,7 @@
 
 FastAPI keeps the routes and describes them in /openapi.json. Requests are read and answered here, with msgspec: every
 node of a large cluster sends its heartbeat to a few voters, and FastAPI's own way takes several times as long.
+FastAPI's dependency injection therefore does not run, and a route that declares its own dependency fails at import.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from starlette.responses import StreamingResponse
 from starlette.types import Send
 
 from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.dependencies import STREAM, open_stream
+from ringrift_cluster.api.dependencies import STREAM, open_stream, unsupported_dependencies
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.old_clients.reports import OldReport, names_item
@@ -161,10 +162,16 @@ class ApiRoute(APIRoute):
             raise TypeError(
                 f"{path}: a route takes call or state, query, body and the names in its path, not {unknown}"
             )
-        #: what a token must be good for; None: none is asked for
-        self.scope = next(
-            (Scope(s) for d in self.dependencies if isinstance(d, Security) for s in d.scopes or ()), None
-        )
+        if unsupported := unsupported_dependencies(self.dependant):
+            raise TypeError(
+                f"{path}: the dependency {unsupported[0]} would never run; use only those of `api.dependencies`, "
+                "and call other checks from the route's function"
+            )
+        scopes = {Scope(s) for d in self.dependencies if isinstance(d, Security) for s in d.scopes or ()}
+        if len(scopes) > 1:
+            raise TypeError(f"{path}: a route can require one scope, but declares {', '.join(sorted(scopes))}")
+        #: the scope that the caller's token needs; None if the route needs no token
+        self.scope = next(iter(scopes), None)
         self.reads = "state" in hints
         self.streams = any(one is STREAM for one in self.dependencies)
         self.query: type[Struct] | None = members(hints["query"])[0] if "query" in hints else None

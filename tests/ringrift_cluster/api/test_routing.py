@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import Annotated
 
 import httpx
 import msgspec
 import pytest
-from fastapi import APIRouter
+from fastapi import APIRouter, Depends, Security
 from msgspec import Struct
 
 from ringrift_cluster.api import app as api
 from ringrift_cluster.api import examples
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import READ, STREAM, Body, CurrentCall, Query
+from ringrift_cluster.api.dependencies import ADMIN, READ, STREAM, Body, CurrentCall, Query
 from ringrift_cluster.api.routing import ApiRoute
 
 router = APIRouter(prefix="/zoo", tags=["zoo"], route_class=ApiRoute)
@@ -104,3 +105,40 @@ async def test_the_document_has_the_docstring_the_types_the_example_and_the_prob
     assert [one["name"] for one in shown["parameters"]] == ["name", "loud"]
     assert "`not_found`" in shown["responses"]["404"]["description"]
     assert "`too_many_streams`" in shown["responses"]["429"]["description"]
+
+
+def check() -> None:
+    raise AssertionError("a dependency that a route ignores")
+
+
+async def plain(call: CurrentCall) -> Cage:
+    return Cage(1)
+
+
+async def with_parameter(call: CurrentCall, body: Annotated[Cage, Depends(check)]) -> Cage:
+    return body
+
+
+@pytest.mark.parametrize(
+    ("on_router", "on_route", "endpoint"),
+    [
+        ([], [Depends(check)], plain),
+        ([], [READ, Security(check, scopes=["read"])], plain),
+        ([Depends(check)], [READ], plain),
+        ([], [READ], with_parameter),
+        ([READ], [ADMIN], plain),
+    ],
+    ids=["route", "security", "router", "parameter", "second scope"],
+)
+def test_a_dependency_that_would_not_run_is_refused_when_the_route_is_declared(on_router, on_route, endpoint):
+    with pytest.raises(TypeError):
+        APIRouter(route_class=ApiRoute, dependencies=on_router).post("/x", dependencies=on_route)(endpoint)
+    APIRouter(route_class=ApiRoute).post("/x", dependencies=[READ])(plain)
+
+
+def test_a_stock_fastapi_route_is_refused_instead_of_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    stock = APIRouter()
+    stock.get("/x")(check)
+    monkeypatch.setattr(api, "ROUTERS", (stock,))
+    with pytest.raises(TypeError):
+        api.routes()
