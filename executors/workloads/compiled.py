@@ -18,7 +18,7 @@ from executors.workloads.compiled_stem import existing_cells, first_layer
 from executors.workloads.game import AnyGame, Array
 from executors.workloads.lines import stem_shape
 from executors.workloads.modelfile import DISCS, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
-from executors.workloads.onnx_graph import Graph
+from executors.workloads.onnx_graph import Graph, Shape
 
 CELLS_AT_A_TIME = 1 << 13  # bounds the memory of a large batch
 # Cells of a tile along one axis. Large tiles take fewer products; in wide nets their matrices take too much memory.
@@ -157,7 +157,9 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     hidden = graph.add("Relu", linear(maps, weight, weights["score_hidden.bias"]))
     scores = linear(hidden, weights["score.weight"], weights["score.bias"])
     graph.add("Softmax", graph.add("Transpose", scores, perm=[1, 0]), result="scores")
-    return graph.encode({"inputs": "float32"}, ["logits", "scores"])
+    planes = (game.codes - 1) * (len(existing_cells(game)) + 1) + game.players
+    outputs: dict[str, Shape] = {"logits": ("batch", game.actions), "scores": ("batch", game.players)}
+    return graph.encode({"inputs": (planes, "batch")}, outputs)
 
 
 @dataclass(frozen=True, slots=True)

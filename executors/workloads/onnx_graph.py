@@ -6,7 +6,7 @@ fields and types are those of ``onnx.proto``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
@@ -19,6 +19,8 @@ FLOAT32, INT64 = 1, 7  # TensorProto.DataType
 _NUMBERS = {"float32": FLOAT32, "int64": INT64}
 
 Value = int | str | bytes
+#: the size of each axis, or a name for a size that varies
+Shape = Sequence[int | str]
 
 
 class Graph:
@@ -55,19 +57,23 @@ class Graph:
         self._nodes.append(_message((1, value), *results, (4, "Split"), (5, _attribute("num_outputs", count))))
         return names
 
-    def encode(self, inputs: dict[str, str], outputs: Sequence[str]) -> bytes:
-        """Return the bytes of a model; ``inputs`` maps names to types of numbers."""
+    def encode(self, inputs: Mapping[str, Shape], outputs: Mapping[str, Shape]) -> bytes:
+        """Return the bytes of a model with these float32 inputs and outputs."""
         graph = _message(
             *((1, node) for node in self._nodes),
             (2, "graph"),
             *((5, constant) for constant in self._constants),
-            *(
-                (11, _message((1, name), (2, _message((1, _message((1, _NUMBERS[kind])))))))
-                for name, kind in inputs.items()
-            ),
-            *((12, _message((1, name))) for name in outputs),
+            *((11, _value_info(name, shape)) for name, shape in inputs.items()),
+            *((12, _value_info(name, shape)) for name, shape in outputs.items()),
         )
         return _message((1, IR_VERSION), (7, graph), (8, _message((2, OPERATORS))))
+
+
+def _value_info(name: str, shape: Shape) -> bytes:
+    """Encode a ValueInfoProto. The format requires a type and a shape for each input and output of a graph."""
+    axes = [(1, _message((1 if isinstance(size, int) else 2, size))) for size in shape]
+    tensor_type = _message((1, FLOAT32), (2, _message(*axes)))
+    return _message((1, name), (2, _message((1, tensor_type))))
 
 
 def _attribute(name: str, value: int | Sequence[int]) -> bytes:

@@ -159,3 +159,12 @@ def test_reviving_dead_units_leaves_the_answers_as_they_were() -> None:
         assert not net.dead_units(network, observation).any()
         for mine, theirs in zip(before, network(observation), strict=True):
             assert torch.allclose(mine, theirs, atol=1e-5)
+
+
+def test_the_onnx_graph_declares_the_type_and_shape_of_its_inputs_and_outputs() -> None:
+    game = games.load("hex8_3p")
+    session = compiled(small(game)).session
+    declared = {value.name: value for value in (*session.get_inputs(), *session.get_outputs())}
+    assert {value.type for value in declared.values()} == {"tensor(float)"}
+    assert declared["inputs"].shape[1:] == ["batch"]
+    assert (declared["logits"].shape, declared["scores"].shape) == (["batch", game.actions], ["batch", game.players])
