@@ -30,6 +30,7 @@ from msgspec import Meta, Struct, structs
 
 from executors.jobs import loose_json, output_patterns, summary
 from executors.jobs.error_summary import summarize
+from executors.jobs.gpu_errors import INCOMPATIBLE_GPU
 from executors.jobs.shim_client import ExitRecord
 from executors.jobs.templates import board_of
 from statemachine.commands.jobs import FailJob
@@ -76,13 +77,13 @@ _MISUSE = re.compile(
     r"device-side assert triggered|an illegal memory access was encountered|an illegal instruction was encountered"
     r"|misaligned address|unspecified launch failure|the launch timed out and was terminated|hardware stack error"
     r"|invalid program counter|operation not supported on global/shared address space"
-    r"|too many (?:resources requested for|blocks in cooperative) launch|no kernel image is available"
+    r"|too many (?:resources requested for|blocks in cooperative) launch"
     r"|CUDA error: (?:invalid|operation not (?:supported|permitted))"
     r"|cudaError(?:Assert|Illegal(?:Address|Instruction)|MisalignedAddress|Launch(?:Failure|Timeout|OutOfResources)"
-    r"|HardwareStackError|Invalid\w+|NoKernelImageForDevice)\b"
+    r"|HardwareStackError|Invalid\w+)\b"
     r"|CUDA_ERROR_(?:ASSERT|ILLEGAL_(?:ADDRESS|INSTRUCTION)|MISALIGNED_ADDRESS|LAUNCH_(?:FAILED|TIMEOUT|OUT_OF_RESOURCES)"
-    r"|HARDWARE_STACK_ERROR|INVALID_\w+|NO_BINARY_FOR_GPU)\b"
-    r"|\bCU[A-Z]+_STATUS_(?:INVALID_VALUE|BAD_PARAM\w*|NOT_SUPPORTED\w*|ARCH_MISMATCH)"
+    r"|HARDWARE_STACK_ERROR|INVALID_\w+)\b"
+    r"|\bCU[A-Z]+_STATUS_(?:INVALID_VALUE|BAD_PARAM\w*|NOT_SUPPORTED\w*)"
 )
 _CUDA = re.compile(
     r"CUDA (?:error|driver)|(?i:CUDA failure)|cudaError[A-Z]|CUDA_ERROR_|cuDNN error|\bCU[A-Z]+_STATUS_|NCCL error"
@@ -363,7 +364,7 @@ def _class_of_output(last_output: str) -> str:
     """The error class of a program that failed by itself, by its last output."""
     if _OOM.search(last_output):
         return "oom"
-    if _DEVICE.search(last_output):
+    if _DEVICE.search(last_output) or INCOMPATIBLE_GPU.search(last_output):
         return "cuda"
     if _MISUSE.search(last_output):
         return "user"

@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 
 from executors.jobs.engine_names import BASELINES
-from executors.workloads import games, players
+from executors.workloads import devices, games, players
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.engines import Engine, Heuristic, sample
 from executors.workloads.game import AnyGame, Array, State
@@ -193,7 +193,11 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         raise WorkloadError("The evaluation was stopped before its first group ended; it says nothing.")
     outcome = score(np.concatenate(winners), pattern)
     counts = {"games": outcome.games, "groups": outcome.groups}
-    metrics = {"score": f"{outcome.half_points / (2 * outcome.games):.4f}", "distinct_openings": str(done)}
+    metrics = {
+        "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
+        "distinct_openings": str(done),
+        "device": players.device_name((a, b), chosen.device),
+    }
     job.progress(counts, metrics, force=True)
     stopped = {"stopped": True} if done < chosen.groups else {}
     job.finish(
@@ -218,6 +222,8 @@ def _player(side: str, word: str, stream: int, game: AnyGame, chosen: argparse.N
         if weights := players.read_weights(word):
             return Heuristic(game, players.generator(chosen.seed, stream), weights)
         return players.engine(name, game, Path(word), players.generator(chosen.seed, stream), settings, explore=False)
+    except devices.UnusableGpuError:
+        raise  # the node is at fault, and the player must not forfeit for it
     except WorkloadError as error:
         raise WorkloadError(f"player {side} cannot play: {error}") from error
 

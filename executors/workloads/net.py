@@ -13,7 +13,7 @@ from torch.nn import functional
 from torch.nn.utils.fusion import fuse_conv_bn_eval
 
 from executors.storage.durable_files import write_atomically
-from executors.workloads import modelfile
+from executors.workloads import devices, modelfile
 from executors.workloads.contract import WorkloadError
 from executors.workloads.game import AnyGame, Array
 from executors.workloads.lines import LineTables, stem_shape
@@ -208,26 +208,30 @@ def untrained(game: AnyGame, spec: NetSpec, seed: int) -> Net:
 
 
 def prepare(threads: int, device: str) -> torch.device:
-    """Set up torch for this process and return the device; raises WorkloadError without the GPU asked for."""
+    """Set up torch for this process and return the device. Raises WorkloadError like `devices.select`."""
     torch.set_num_threads(threads)
     torch.set_flush_denormal(True)
-    there = torch.cuda.is_available() if device != "cpu" else False
-    if device == "cuda" and not there:
-        raise WorkloadError("There is no CUDA device here; use --device cpu or auto.")
-    return torch.device("cuda" if there else "cpu")
+    return torch.device(devices.select(device).kind)
+
+
+def half_precision(device: torch.device) -> torch.dtype:
+    """Return the 16-bit type for inference. Below compute capability 8, cuDNN has no bfloat16 convolutions."""
+    is_old_gpu = device.type == "cuda" and torch.cuda.get_device_capability(device) < (8, 0)
+    return torch.float16 if is_old_gpu else torch.bfloat16
 
 
 def playing(net: Net, device: torch.device) -> Network:
-    """The network as a search asks it, on a GPU in bfloat16."""
+    """The network as a search asks it, on a GPU in half precision."""
     copied = copy.deepcopy(net).eval()
     for part in list(copied.modules()):
         for name, child in part.named_children():
             if isinstance(child, Convolution):
                 setattr(part, name, fuse_conv_bn_eval(child.convolution, child.norm))
     copied = copied.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+    precision = half_precision(device)
 
     def answer(observation: Array) -> tuple[Array, Array]:
-        with torch.inference_mode(), torch.autocast(device.type, torch.bfloat16):
+        with torch.inference_mode(), torch.autocast(device.type, precision):
             logits, log_scores = copied(torch.from_numpy(observation).to(device))
         return logits.float().cpu().numpy(), log_scores.float().exp().cpu().numpy()
 

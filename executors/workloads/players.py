@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import argparse
-import ctypes
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 import numpy as np
 
 from executors.jobs import heuristic_weights
 from executors.jobs.engine_names import BASELINES, read_engine
-from executors.workloads import modelfile
+from executors.workloads import devices, modelfile
 from executors.workloads.contract import WorkloadError, real, whole
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
 from executors.workloads.game import AnyGame, State
@@ -42,14 +42,14 @@ def read_weights(word: str) -> Weights | None:
 
 
 def on_gpu(device: str) -> bool:
-    """Whether to play on a GPU: where one is asked for, or granted and its driver is there."""
-    if device != "auto":
-        return device == "cuda"
-    try:
-        ctypes.CDLL("libcuda.so.1")
-    except OSError:
-        return False
-    return os.environ.get("CUDA_VISIBLE_DEVICES") != ""
+    """Return whether networks play on a GPU. Raises WorkloadError like `devices.select`."""
+    return devices.select(device) is not devices.CPU
+
+
+def device_name(engines: Iterable[Engine[State]], requested: str) -> str:
+    """Return the `device` metric of a job with these engines. The baselines have no network and use the CPU."""
+    has_network = any(isinstance(player, PolicyOnly | GumbelMcts) for player in engines)
+    return devices.select(requested if has_network else "cpu").name
 
 
 def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
@@ -108,15 +108,14 @@ def engine(
 
 def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) -> Network:
     """A network for playing: on a GPU by torch, else by ONNX Runtime."""
-    if isinstance(model, Path) and not on_gpu(chosen.device):
+    use_gpu = on_gpu(chosen.device)
+    if isinstance(model, Path) and not use_gpu:
         return _compiled(modelfile.read(model, game.key), game, chosen.threads, model)
     from executors.workloads import net  # torch takes seconds to import, and only this needs it
 
     trained = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
-    if on_gpu(chosen.device):
-        device = net.prepare(chosen.threads, chosen.device)
-        if device.type == "cuda":
-            return net.playing(trained, device)
+    if use_gpu:
+        return net.playing(trained, net.prepare(chosen.threads, "cuda"))
     weights = {name: value.numpy() for name, value in trained.state_dict().items()}
     return _compiled(Model(trained.spec, 0, weights), game, chosen.threads, model)
 

@@ -262,6 +262,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     metrics = {
         "games_per_second": f"{finished / (time.monotonic() - began):.2f}",
         "positions_per_game": f"{positions / finished:.1f}",
+        "device": players.device_name(seating.engines, chosen.device),
     }
     manifest = {"config": game.key, "engine": name, "seed": chosen.seed, "counts": counts, "shards": outputs}
     write_atomically(job.out / "manifest.json", json.dumps(manifest, indent=1).encode())

@@ -17,7 +17,7 @@ from torch import Tensor
 
 from executors.jobs import textfiles
 from executors.storage.durable_files import write_atomically
-from executors.workloads import games, net
+from executors.workloads import devices, games, net
 from executors.workloads.contract import (
     EXIT_OK,
     EXIT_STOPPED,
@@ -133,7 +133,7 @@ def validate(network: net.Net, window: Window) -> dict[str, str]:
     network.eval()
     with torch.inference_mode():
         for start in range(0, rows, VALIDATION_CHUNK):
-            part = [tensor[start : start + VALIDATION_CHUNK] for tensor in window.validation]
+            part = [tensor[start : start + VALIDATION_CHUNK].to(window.device) for tensor in window.validation]
             sums += torch.stack(losses(network, part[0], part[1], part[2])).cpu() * len(part[0])
     found = {}
     for number, (name, loss) in enumerate(zip(("policy", "value"), (sums / rows).tolist(), strict=True), start=1):
@@ -145,7 +145,7 @@ def validate(network: net.Net, window: Window) -> dict[str, str]:
 
 def condition(network: net.Net, window: Window) -> dict[str, str]:
     """What a loss does not tell: how many units of the score head are dead, and how undecided the policy is."""
-    observation = window.training[0][:EXAMINED]
+    observation = window.training[0][:EXAMINED].to(window.device)
     network.eval()
     with torch.inference_mode():
         logits, _ = network(observation)
@@ -185,7 +185,8 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     paths = [*chosen.data, *(_listed(chosen.data_list) if chosen.data_list else [])]
     if not 0 < len(paths) <= MAX_SHARDS:
         words.error(f"{len(paths)} data files are given; 1 to {MAX_SHARDS} are possible")
-    device = net.prepare(chosen.threads, chosen.device)
+    selected = devices.select(chosen.device)
+    device = net.prepare(chosen.threads, selected.kind)
     game = games.load(chosen.config)
     if chosen.init:
         network, before = net.load(chosen.init, game)
@@ -220,6 +221,7 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
         **validate(network, window),
         **condition(network, window),
         "positions": str(len(window)),
+        "device": selected.name,
     }
     job.progress(trainer.counts, metrics, force=True)
     output = {"path": "model.pt", "kind": "model", "counts": {"steps": before + steps}}

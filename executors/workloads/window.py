@@ -40,7 +40,9 @@ def validates(positions: Positions, share: float) -> NDArray[np.bool_]:
 
 
 class Window:
-    """Training and validation positions as tensors on one device.
+    """Training and validation positions, dealt in batches for one device.
+
+    The positions stay in host memory: a window grows with the games played, and a job's GPU memory must not.
 
     Scores are learnt from the targets of the search and judged by the outcomes of games.
 
@@ -53,14 +55,13 @@ class Window:
     ) -> None:
         self.device = device
         self.symmetries = [
-            (torch.from_numpy(symmetry.cells).to(device), torch.from_numpy(symmetry.actions).to(device))
-            for symmetry in game.symmetries
+            (torch.from_numpy(symmetry.cells), torch.from_numpy(symmetry.actions)) for symmetry in game.symmetries
         ]
         held_back = validates(positions, share)
         rows = np.flatnonzero(held_back)
         learnt, judged = positions.take(~held_back), positions.take(rows[:: max(1, -(-len(rows) // JUDGED))])
-        self.training = _tensors(learnt, learnt.target, device, temperature)
-        self.validation = _tensors(judged, judged.score, device, temperature)
+        self.training = _tensors(learnt, learnt.target, temperature)
+        self.validation = _tensors(judged, judged.score, temperature)
         if len(self) == 0:
             raise WorkloadError("The data hold no position to train on; give shards with more games.")
 
@@ -84,20 +85,20 @@ class Window:
         size = min(size, rows)
         batches = rows // size
         epoch, place = divmod(step, batches)
-        index = _order(rows, seed, epoch)[place * size : (place + 1) * size].to(self.device)
+        index = _order(rows, seed, epoch)[place * size : (place + 1) * size]
         observation, policy, score = (tensor[index] for tensor in self.training)
         views = len(self.symmetries) + 1
-        view = torch.randint(views, (size,), generator=_generator(seed, 2 * step + 1)).to(self.device)
+        view = torch.randint(views, (size,), generator=_generator(seed, 2 * step + 1))
         for number, (cells, actions) in enumerate(self.symmetries, start=1):
             seen = view == number
             observation[seen] = observation[seen].flatten(1)[:, cells].view_as(observation[seen])
             policy[seen] = policy[seen][:, actions]
-        return observation, policy, score
+        return observation.to(self.device), policy.to(self.device), score.to(self.device)
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
         """Observations [at most ``size``] from all over the window, the same for the same (seed, step)."""
         index = torch.randint(len(self), (min(size, len(self)),), generator=_generator(seed, 2 * step + 1))
-        return self.training[0][index.to(self.device)]
+        return self.training[0][index].to(self.device)
 
     def steps_per_epoch(self, size: int) -> int:
         return len(self) // min(size, len(self))
@@ -114,12 +115,6 @@ def _generator(seed: int, stream: int) -> torch.Generator:
     return torch.Generator().manual_seed(int(name[0] >> np.uint64(1)))
 
 
-def _tensors(
-    positions: Positions, score: Array, device: torch.device, temperature: float
-) -> tuple[Tensor, Tensor, Tensor]:
-    policy = torch.from_numpy(positions.policy).to(device, torch.float32) ** (1 / temperature)
-    return (
-        torch.from_numpy(positions.observation).to(device),
-        functional.normalize(policy, p=1),
-        torch.from_numpy(score).to(device, torch.float32),
-    )
+def _tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, Tensor, Tensor]:
+    policy = torch.from_numpy(positions.policy).float() ** (1 / temperature)
+    return torch.from_numpy(positions.observation), functional.normalize(policy, p=1), torch.from_numpy(score).float()
