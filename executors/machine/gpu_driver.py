@@ -27,7 +27,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from queue import Empty, Queue
 from threading import Thread
 from typing import Any, Protocol
@@ -116,6 +116,8 @@ class Scan:
     cuda: str = ""
     #: critical events since the last scan: (UUID of the device, number)
     xids: tuple[tuple[str, int], ...] = ()
+    #: UUIDs of MIG instances by their other name, MIG-GPU-<device>/<GPU instance>/<compute instance>
+    mig_names: dict[str, str] = field(default_factory=dict)
 
 
 class Scanner(Protocol):
@@ -145,6 +147,7 @@ class NvmlScanner:
         #: each device as it was last seen: itself, or its MIG instances
         self._seen: dict[str, tuple[Gpu, ...]] = {}
         self._uuid_at: dict[int, str] = {}
+        self._mig_names: dict[str, str] = {}
 
     def scan(self) -> Scan:
         """All GPUs: MIG instances in place of the device they divide, and lost devices with the fault."""
@@ -163,7 +166,7 @@ class NvmlScanner:
                 gone = self._lost(set(self._seen), f"lost: NVML offers no device: {error}")
                 if not gone and error.value != self._nvml.NVML_ERROR_LIBRARY_NOT_FOUND:
                     gone = unseen_gpu(f"driver: {error}")
-                return Scan(gone, {}, absent=f"NVML offers no device: {error}", xids=xids)
+                return Scan(gone, {}, absent=f"NVML offers no device: {error}", xids=xids, mig_names=self._mig_names)
             xids += self._read_events()
             gpus: list[Gpu] = []
             readings: dict[str, GpuReading] = {}
@@ -176,7 +179,7 @@ class NvmlScanner:
             driver = _text(self._ask("nvmlSystemGetDriverVersion") or "")
             cuda = int(self._ask("nvmlSystemGetCudaDriverVersion_v2") or 0)
             self._stale = any(gpu.fault.startswith("lost") for gpu in gpus)
-            return Scan(tuple(gpus), readings, "", driver, _cuda(cuda), xids)
+            return Scan(tuple(gpus), readings, "", driver, _cuda(cuda), xids, dict(self._mig_names))
 
     def close(self) -> None:
         with self._lock:
@@ -225,6 +228,9 @@ class NvmlScanner:
         )
         for device, key, held in parts or [(handle, uuid, memory)]:
             readings[key] = self._reading(handle, device, held)
+        for part, key, _ in parts or ():
+            gpu_id, compute_id = (self._ask(f"nvmlDeviceGet{kind}InstanceId", part) for kind in ("Gpu", "Compute"))
+            self._mig_names[f"MIG-{uuid}/{gpu_id}/{compute_id}"] = key
         self._uuid_at[number] = uuid
         self._seen[uuid] = offered or (whole,)
         gpus += self._seen[uuid]

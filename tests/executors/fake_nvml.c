@@ -231,6 +231,8 @@ int nvmlDeviceGetRemappedRows(Device *d, unsigned *c, unsigned *u, unsigned *pen
 }
 int nvmlDeviceGetRetiredPagesPendingStatus(Device *d, unsigned *pending) { *pending = (unsigned)d->pages; return OK; }
 int nvmlDeviceGetMigMode(Device *d, unsigned *now, unsigned *next) { *now = *next = (unsigned)d->mig; return OK; }
+int nvmlDeviceGetGpuInstanceId(Device *d, unsigned *id) { *id = (unsigned)(d - parts) + 1; return OK; }
+int nvmlDeviceGetComputeInstanceId(Device *d, unsigned *id) { (void)d; *id = 0; return OK; }
 int nvmlDeviceGetMaxMigDeviceCount(Device *d, unsigned *n) { (void)d; *n = 7; return OK; }
 int nvmlDeviceGetMigDeviceHandleByIndex(Device *d, unsigned i, Device **part) {
     for (int k = 0; k < n_parts; k++)
