@@ -9,14 +9,15 @@ config's and a GPU's, and both are fitted by medians.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
 from functools import cache, lru_cache
 from statistics import median
 
 from ringrift_cluster.controllers.gpu_power import gpu_power
 from statemachine import speeds
 from statemachine.eligibility import free_gpus, placement_obstacle
+from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Gpu, Needs
@@ -25,7 +26,7 @@ from statemachine.types import Gpu, Needs
 SHARING = frozenset({"selfplay", "evaluation"})
 #: what is compared: its jobs are long, so the start of a program says little
 MEASURED = "selfplay"
-#: configs after which a number of sharers counts as measured
+#: configs after which a number of sharers counts as measured, where that many play on GPUs
 ENOUGH = 4
 #: another job has to add this part
 GAIN = 1.1
@@ -38,12 +39,10 @@ def most_jobs(state: State) -> Callable[[str], int]:
     if state.cluster.feature_level < speeds.LEVEL:
         bound = state.limits.jobs_per_gpu
         return lambda device: bound
-    known = tuple(
-        (row.config, (row.device, row.sharers), speeds.median(row))
-        for row in state.speeds.values()
-        if row.work_type == MEASURED and state.now_ms - row.at_ms < FORGET_MS
-    )
-    rates = gpu_speeds(known)
+    rows = [row for row in state.speeds.values() if row.work_type == MEASURED and state.now_ms - row.at_ms < FORGET_MS]
+    known = tuple((row.config, (row.device, row.sharers), speeds.median(row)) for row in rows)
+    measured = _measured(state, rows)
+    rates = {gpu: rate for gpu, rate in gpu_speeds(known).items() if gpu in measured}
 
     @cache
     def most(device: str) -> int:
@@ -58,9 +57,25 @@ def most_jobs(state: State) -> Callable[[str], int]:
     return most
 
 
+def _measured(state: State, rows: Sequence[Speed]) -> set[tuple[str, int]]:
+    """Return the pairs of GPU name and number of sharers whose speed is known well enough to compare.
+
+    A config may never come to a GPU, because it is bound to other nodes or has reached its target. So a full series of
+    jobs of one config is enough too.
+    """
+    playing = sum(
+        config.enabled and config.selfplay.stock > 0 and state.needs_of(config.selfplay.stage).gpus > 0
+        for config in state.configs().values()
+    )
+    enough = min(ENOUGH, playing) or ENOUGH
+    configs = Counter((row.device, row.sharers) for row in rows)
+    repeated = {(row.device, row.sharers) for row in rows if len(row.games_per_hour) >= speeds.MAX_JOBS}
+    return repeated | {gpu for gpu, count in configs.items() if count >= enough}
+
+
 @lru_cache(4)
 def gpu_speeds(known: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tuple[str, int], float]:
-    """The speed of one job on each kind of GPU by the number of jobs there, beside each other, where it is measured."""
+    """The speed of one job on each kind of GPU by the number of jobs there, relative to the others."""
     of_config: dict[str, list[tuple[tuple[str, int], int]]] = defaultdict(list)
     of_gpu: dict[tuple[str, int], list[tuple[str, int]]] = defaultdict(list)
     for config, gpu, speed in known:
@@ -72,7 +87,7 @@ def gpu_speeds(known: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tupl
     for _ in range(ROUNDS):
         units = {config: median(speed / rates[gpu] for gpu, speed in rows) for config, rows in of_config.items()}
         rates = {gpu: median(speed / units[config] for config, speed in rows) for gpu, rows in of_gpu.items()}
-    return {gpu: rate for gpu, rate in rates.items() if len(of_gpu[gpu]) >= ENOUGH}
+    return rates
 
 
 def target_jobs(state: State, needs: Needs) -> dict[str, int]:

@@ -120,3 +120,20 @@ def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them() 
     family = sum(spent for key, spent in work.items() if key.startswith("hex8_2p"))
     assert 0.4 * work["hex8_3p"] < family < 2.5 * work["hex8_3p"], fleet.report()
     assert all(work[f"hex8_2p.{name}"] > 0 for name in ("slow", "wide", "deep")), fleet.report()
+
+
+@pytest.mark.parametrize(
+    ("together", "expected"), [([1.0, 2.0, 3.0, 3.9, 3.9, 3.9], {4, 5}), ([1.0, 0.7, 0.5], {1})], ids=["gain", "loss"]
+)
+def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(together: list[float], expected: set[int]) -> None:
+    description = read()
+    description["machines"] = [m | {"count": 1, "gpus": 2} for m in description["machines"] if m["name"] == "5090"]
+    description["jobs"]["together"] = together
+    fleet = Simulation(description)
+    for key in fleet.configs.keys() - {"square19_2p"}:
+        fleet.change(f"config/{key}", {"enabled": False})
+    fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
+    fleet.run(2)
+    (card,) = fleet.classes()
+    assert most_jobs(fleet.fleet.state)(card) in expected, fleet.report()
+    assert len(fleet.fleet.live()) / len(fleet.cards) >= min(expected), fleet.report()

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.controllers.gpu_sharing import FORGET_MS, gpu_speeds, most_jobs, target_jobs
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.figures import Speed, speed_key
+from statemachine.setting_levels import as_known_at
 from statemachine.types import Needs
-from tests.support.state_machine import Cluster, given, node
+from tests.support.state_machine import Cluster, given, node, setting
 
 GIB = 1 << 30
 CARD = "NVIDIA GeForce RTX 4090"
@@ -74,3 +76,19 @@ def test_a_node_has_as_many_jobs_as_its_gpus_hold_and_gain_from() -> None:
     cluster.state.speeds.update({key.replace(CARD, "L4"): r for key, r in cluster.state.speeds.items()})
     assert target_jobs(cluster.state, Needs(gpus=1)) == {"a": 2}
     assert target_jobs(cluster.state, Needs(gpus=1, vram_bytes=GIB, ram_bytes=64 * GIB)) == {"a": 1}
+
+
+@pytest.mark.parametrize(
+    ("configs", "played", "jobs", "most"), [(1, 1, 1, 2), (3, 3, 1, 2), (3, 2, 4, 1), (3, 2, 5, 2), (12, 3, 1, 1)]
+)
+def test_a_second_job_is_tried_once_the_configs_that_exist_were_measured(
+    configs: int, played: int, jobs: int, most: int
+) -> None:
+    cluster = given(RaiseFeatureLevel(2))
+    config = settings_profiles.fleet()["config/hex8_2p"]
+    for number in range(configs):
+        cluster.do(setting(f"config/c{number}", as_known_at(config, 2)))
+    for number in range(played):
+        row = Speed("selfplay", f"c{number}", CARD, 1, (100,) * jobs, cluster.now_ms)
+        cluster.state.speeds[speed_key("selfplay", row.config, CARD, 1)] = row
+    assert most_jobs(cluster.state)(CARD) == most
