@@ -84,7 +84,8 @@ def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
         total_bytes = own_bytes or (machine_bytes if total in SHARED else UNKNOWN_MEMORY_BYTES)
         gpus.append(Gpu(uuid=uuid, name=name[:256], memory_bytes=total_bytes, fault=fault[:256]))
         if not fault:
-            readings[uuid] = GpuReading(_number(used) << 20, total_bytes, _number(busy), _number(heat))
+            utilization = int(busy) if busy.isdecimal() else None  # [N/A] must not count as idle
+            readings[uuid] = GpuReading(_number(used) << 20, total_bytes, utilization, _number(heat))
     shown = {gpu.uuid for gpu in gpus}
     first = next(iter(text.strip().splitlines()), "")
     why = first if first and not shown else "nvidia-smi does not show it any more"
