@@ -56,7 +56,7 @@ def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
 
 
 def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
-    removes = not cmd.value and setting_texts.is_removable(cmd.name) and txn.cluster.feature_level >= 2
+    removes = not cmd.value and setting_texts.is_removable(cmd.name, txn.cluster.feature_level)
     try:
         value = "" if removes else setting_texts.canonical(cmd.name, cmd.value, txn.cluster.feature_level)
     except ValueError as error:

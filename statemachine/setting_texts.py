@@ -41,6 +41,8 @@ GROUPS: dict[str, type[Struct]] = {
 }
 #: groups that came after feature level 1, and their level
 GROUP_LEVELS: dict[str, int] = {"machine": 2, "autoscaling": 2, "schedule": 2, "rentals": 3, "project": 3}
+#: groups whose settings can be removed, and the feature level from which they can
+REMOVAL_LEVELS: dict[str, int] = {"machine": 2, "controller": 4}
 #: groups whose settings are named group/key
 KEYED = frozenset({"config", "template", "host", "controller", "machine", "project"})
 #: work items are named after the keys of the other groups
@@ -86,9 +88,10 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
     return decoded
 
 
-def is_removable(name: str) -> bool:
-    """Whether a setting can be removed: a machine's. The others are changed or turned off."""
-    return name.startswith("machine/")
+def is_removable(name: str, level: int = NEWEST) -> bool:
+    """Return whether a setting can be removed at a feature level. The others are changed or turned off."""
+    group, separator, _ = name.partition("/")
+    return bool(separator) and group in REMOVAL_LEVELS and level >= REMOVAL_LEVELS[group]
 
 
 def level_needed(name: str, value: Struct) -> int:

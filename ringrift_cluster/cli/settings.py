@@ -104,6 +104,19 @@ def change(
     call.emit(done, outcome_line(f"{name} is changed: {', '.join(fields)}"))
 
 
+@app.command("remove")
+def remove(
+    call: CliCall,
+    name: Annotated[str, Argument(help="A setting controller/NAME.", names="setting")],
+    by: By = "cli",
+) -> None:
+    """Remove the setting of a controller.
+
+    The controller then runs with its defaults.
+    """
+    call.emit(call.client.remove_setting(name, by=by), outcome_line(f"{name} is removed"))
+
+
 def _template(client: Client, name: str) -> Template | None:
     """A template; None when there is none that is good, of which the cluster says what is wrong."""
     try:

@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Raw, Struct
 
 from ringrift_cluster.protocol.base import Requested
+from statemachine.types import Id
 
 
 class SettingView(Struct, frozen=True):
@@ -28,4 +29,11 @@ class Change(Requested, frozen=True, kw_only=True):
 
     value: Raw
     expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+
+class Removal(Requested, frozen=True, kw_only=True):
+    """`name` is a setting controller/NAME."""
+
+    name: Id
     by: Annotated[str, Meta(max_length=256)] = ""

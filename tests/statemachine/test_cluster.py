@@ -240,7 +240,7 @@ def test_machines_are_found_by_name_however_long_it_is():
     assert list(cluster.state.machines()) == ["a", long]
 
 
-def test_a_machine_can_be_removed_and_no_other_setting():
+def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
     cluster = given(setting("controller/judge", st.Controller()))
     cluster.refuses(ChangeSetting("machine/a", ""), Code.INVALID, "no setting")
     cluster.do(RaiseFeatureLevel(2), setting("machine/a", st.Machine()))
@@ -252,7 +252,15 @@ def test_a_machine_can_be_removed_and_no_other_setting():
     cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
     # A release that meets these in the log of a later one knows the first and not the second.
     assert not unknown_setting([ChangeSetting("machine/a", "")])
-    assert unknown_setting([ChangeSetting("controller/judge", "")])
+    assert unknown_setting([ChangeSetting("template/judge", "")])
+
+
+def test_the_setting_of_a_controller_can_be_removed_from_feature_level_4():
+    cluster = given(setting("controller/judge", st.Controller(enabled=False)), *map(RaiseFeatureLevel, (2, 3)))
+    cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
+    cluster.do(RaiseFeatureLevel(4), ChangeSetting("controller/judge", ""))
+    assert "controller/judge" not in cluster.state.settings
+    assert cluster.state.controller("judge").enabled
 
 
 def test_autoscaling_is_off_until_somebody_turns_it_on():

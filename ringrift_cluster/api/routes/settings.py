@@ -11,7 +11,7 @@ from msgspec import Raw
 from executors.drivers.ssh.address import address_of
 from executors.jobs import output_patterns, templates
 from executors.jobs.near_names import nearest
-from ringrift_cluster.api import versions
+from ringrift_cluster.api import setting_names, versions
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_sentence
@@ -19,10 +19,11 @@ from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
 from ringrift_cluster.controllers import queued_items
+from ringrift_cluster.controllers.runner import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.settings import Change, SettingList, SettingView
+from ringrift_cluster.protocol.settings import Change, Removal, SettingList, SettingView
 from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
@@ -47,7 +48,10 @@ def view_of(row: Setting, level: int) -> SettingView:
 
 
 def default_of(name: str, level: int) -> SettingView | None:
-    """A group that always exists, as it is while nobody has set it."""
+    """A group or controller that always exists, as it is while nobody has set it."""
+    group, _, key = name.partition("/")
+    if group == "controller" and key in POLICIES:
+        return SettingView(name, Raw(msgspec.json.encode(as_known_at(st.Controller(), level))), 0, "", 0)
     if name in setting_texts.KEYED or name not in setting_texts.groups_at(level):
         return None
     default = as_known_at(setting_texts.GROUPS[name](), level)
@@ -84,7 +88,11 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
                 f"`ringrift-node branch show {parent} {branch.spec.group}` shows",
             )
         known, groups = setting_texts.names_at(level), setting_texts.groups_at(level)
-        near = "" if name in groups else nearest(name, [*state.settings, *groups])
+        near = (
+            ""
+            if name in groups
+            else nearest(name, [*groups, *(f"controller/{key}" for key in POLICIES), *state.settings])
+        )
         raise Problem(Code.NOT_FOUND, f"no setting {name!r} exists{near}; settings are called {known}")
     return found
 
@@ -95,10 +103,16 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
 
     The value is checked before it is proposed; a bad one changes nothing.
     """
+    level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
+    if why := setting_names.name_problem(name, level):
+        cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
+        raise Problem(Code.INVALID, why + cleanup)
     try:
         decoded = decode_setting(name, bytes(body.value).decode())
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
+    if why := await read_state(call, lambda state: setting_names.key_problem(state, name, decoded)):
+        raise Problem(Code.INVALID, f"setting {name}: {why}")
     # The state machine checks the fields of a template; whether it can be run is for the executor to say.
     if isinstance(decoded, Template):
         wrong = templates.validate(decoded) or await asyncio.to_thread(output_patterns.slow, decoded)
@@ -121,6 +135,25 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
     value = setting_texts.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     return await commit_once(call, command, body.request_id)
+
+
+@router.post("/settings/remove", dependencies=[ADMIN])
+async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
+    """Remove the setting of a controller.
+
+    The controller then runs with its defaults. This also removes a misspelled name that an earlier release stored.
+    """
+    name = body.name
+    if not name.startswith("controller/"):
+        text = f"the setting {name!r} cannot be removed, only controller/NAME can; change it or set enabled=false"
+        raise Problem(Code.INVALID, f"{text}, and for a machine use `ringrift-node fleet forget`")
+    level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
+    if not setting_texts.is_removable(name, level):
+        needed = setting_texts.REMOVAL_LEVELS["controller"]
+        raise Problem(Code.INVALID, f"removing the setting {name} {level_sentence(needed, level)}")
+    if not stored and (why := setting_names.name_problem(name, level)):
+        raise Problem(Code.NOT_FOUND, why)
+    return await commit_once(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 
 
 async def check_level(call: Call, name: str, value: msgspec.Struct) -> None:
