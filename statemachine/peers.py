@@ -69,6 +69,8 @@ def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     txn.peers.change(cmd.peer, **told, wall_joined_at_ms=cmd.at_ms, left="")
     if old is not None and old.programs:
         txn.peers.change(cmd.peer, programs={})  # it tells anew what it knows
+    if old is not None and old.idle_gpus:
+        txn.peers.change(cmd.peer, idle_gpus=())
     if old is None or old.incarnation != cmd.incarnation:
         gpus = ", ".join(f"{count}x {name}" for name, count in Counter(gpu.name for gpu in cmd.facts.gpus).items())
         txn.emit("PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.told(gpus=gpus[:200]))
@@ -104,6 +106,8 @@ def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
             txn.peers.change(beat.peer, programs=beat.programs)
+        if beat.idle_gpus is not None and txn.cluster.feature_level >= 4:
+            txn.peers.change(beat.peer, idle_gpus=beat.idle_gpus)
         for progress in beat.progress:
             jobs.progress(txn, progress, peer=beat.peer)
     return refused

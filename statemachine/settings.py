@@ -75,6 +75,8 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
     alarm_after_ms: Span = 300_000
     #: how often the checkpoint of a running job is copied to another node; 0 is never
     checkpoint_ms: Annotated[Natural, Since(4)] = 300_000
+    #: a GPU that running programs leave idle for this long raises an alarm; 0 is never
+    gpu_idle_ms: Annotated[Natural, Since(4)] = 900_000
 
     def lease(self, work_type: str) -> int:
         return self.lease_ms.get(work_type) or self.lease_ms.get("default", 300_000)

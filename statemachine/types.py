@@ -266,6 +266,8 @@ class Beat(Value, frozen=True):
     load: Annotated[MachineLoad | None, Since(2)] = None
     #: when they have changed
     programs: Annotated[Programs | None, Since(3)] = None
+    #: the GPUs that running programs leave idle, when they have changed
+    idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, Since(4)] = None
 
 
 #: a finite number in decimals; their order is exact and the same everywhere

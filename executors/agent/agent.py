@@ -47,7 +47,9 @@ from executors.jobs.logs import Logs
 from executors.jobs.state_db import StateDb, StateDbError
 from executors.machine import host
 from executors.machine.gpu_driver import NvmlScanner, Scanner, TimeLimitedScanner
+from executors.machine.gpu_grant import GrantedGpus
 from executors.machine.host import Clock
+from executors.machine.idle_gpus import IdleGpus
 from executors.storage.fetch import ObjectStore, Transfers
 from executors.storage.limits import RateLimiter
 from executors.storage.store import BlobStore
@@ -124,7 +126,8 @@ class Agent:
         Raises StateDbError and OSError.
         """
         self.options = options or AgentOptions()
-        self.gpus: Scanner = TimeLimitedScanner(gpus or NvmlScanner())
+        self.gpus: Scanner = TimeLimitedScanner(gpus or GrantedGpus(NvmlScanner(), self.options.gpu_grant))
+        self._idle_gpus = IdleGpus()
         self.logs = Logs(data_dir)
         self._replica = replica
         self._clock = clock or host.HostClock()
@@ -404,6 +407,7 @@ class Agent:
             await asyncio.sleep(self.options.upkeep_every_s)
             facts = await self.node.facts()
             self.heartbeat.load = self.node.load
+            self._check_idle_gpus()
             secrets = await self.context.on_disk(program_env_file.complaint, self.options.program_env_file)
             leaving = LEAVING if self._start_limits.leaving else ""
             refusal = (
@@ -416,6 +420,13 @@ class Agent:
             held = [(a.job.work, a.folder.path) for a in self.runners.values()]
             await self.node.sweep(self.logs, held)
             self._wake.set()
+
+    def _check_idle_gpus(self) -> None:
+        running = {runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is Phase.RUNNING}
+        limit_s = self.context.timing.gpu_idle_ms / 1000
+        self._idle_gpus.update(self.node.telemetry, running, self._clock.boot_s(), limit_s)
+        if self.context.feature_level >= 4:  # earlier releases cannot read the report
+            self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
     async def _keep_losses(self) -> None:
         """Keep the losses of trainings that run, and mend old files of them one after another."""

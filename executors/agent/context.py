@@ -14,6 +14,7 @@ from executors.agent.project_builds import ProjectBuilds
 from executors.drivers.base import Driver
 from executors.jobs.state_db import StateDb, StateDbError
 from executors.machine.disk_floor import DiskFloor
+from executors.machine.gpu_grant import GpuGrant
 from executors.machine.host import GIB, Clock
 from executors.machine.preemption_notice import PreemptionNotice
 from executors.storage.fetch import FetchTimeouts, Transfers
@@ -140,6 +141,8 @@ class AgentOptions:
     #: how soon the self-check is repeated after it or a job has failed; 0 disables the self-check
     self_check_every_s: float = 0.0
     gpu_scan_every_s: float = 60.0
+    #: the GPUs of this machine that the node may offer
+    gpu_grant: GpuGrant = field(default_factory=GpuGrant)
     #: shims kill this long before a lease is over
     margin_s: float = 5.0
     disk_floor: DiskFloor = field(default_factory=DiskFloor)

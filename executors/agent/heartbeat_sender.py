@@ -65,6 +65,9 @@ class Heartbeat:
         #: what the cluster should know of programs here
         self.programs: dict[str, str] = {}
         self._programs_sent: dict[str, str] = {}
+        #: GPUs that running programs leave idle; each change goes out with the next heartbeat
+        self.idle_gpus: tuple[str, ...] = ()
+        self._idle_gpus_sent: tuple[str, ...] = ()
         self._sooner = asyncio.Event()
         #: notified after each acknowledged heartbeat
         self._sent = asyncio.Condition()
@@ -105,6 +108,7 @@ class Heartbeat:
                 if isinstance(result, Done):
                     self.joined = True
                     self._facts_sent, self._load_sent, self._programs_sent = facts, None, {}
+                    self._idle_gpus_sent = ()
                     context.heard_s = sent_s
                     log.info("event=joined peer=%s incarnation=%d", context.peer, self.incarnation)
                     return
@@ -127,8 +131,8 @@ class Heartbeat:
                 continue  # the peer is that SSH host, and it is not known whether it lives
             reported = await on_thread(self._thread, self._progress, self._renewable())
             woken_s = context.clock.boot_s()
-            sent = self._facts_sent, self._load_sent, self._programs_sent
-            news = bool(reported) or (self.facts, self.load, self.programs) != sent
+            sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
+            news = bool(reported) or (self.facts, self.load, self.programs, self.idle_gpus) != sent
             if not news and not retry_s and woken_s - context.heard_s < every_s * DUE:
                 continue
             retry_s = 0.0 if await self._beat(reported, woken_s) else min(every_s / 4, 2.0)
@@ -147,8 +151,10 @@ class Heartbeat:
         new_facts = facts if facts != self._facts_sent else None
         new_load = load if load != self._load_sent else None
         new_programs = programs if programs != self._programs_sent else None
+        idle_gpus = self.idle_gpus
+        new_idle_gpus = idle_gpus if idle_gpus != self._idle_gpus_sent else None
         progress = tuple(_progress_of(a) for a in reported)
-        beat = Beat(context.peer, self.incarnation, new_facts, progress, new_load, new_programs)
+        beat = Beat(context.peer, self.incarnation, new_facts, progress, new_load, new_programs, new_idle_gpus)
         try:
             async with asyncio.timeout(context.options.request_timeout_s):
                 await self._send(beat)
@@ -163,6 +169,7 @@ class Heartbeat:
         else:
             context.heard_s = sent_s
             self._facts_sent, self._load_sent, self._programs_sent = facts, load, programs
+            self._idle_gpus_sent = idle_gpus
             async with self._sent:
                 self._sent.notify_all()
         await on_thread(self._thread, self._renew_leases, self._renewable())

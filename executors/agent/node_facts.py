@@ -89,7 +89,7 @@ class NodeFacts:
             store_bytes=self._context.blobs.quota_bytes,
             feature_level=options.feature_level,
         )
-        self._metal = facts.metal
+        self._metal = () if options.gpu_grant.is_empty else facts.metal
         self._scan_gpus(frozenset(), None)
         if self._scan.absent:
             log.log(logging.WARNING if self._scan.gpus else logging.INFO, "event=no_gpus reason=%s", self._scan.absent)

@@ -36,6 +36,7 @@ from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
 from executors.jobs.state_db import StateDbError
 from executors.machine import host
+from executors.machine.gpu_grant import GpuGrant
 from executors.machine.preemption_notice import PreemptionNotice
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.store import BlobStore
@@ -273,6 +274,7 @@ class Gateway:
                 cpu_slots=setting.slots,
                 labels=(SSH, *setting.labels),
                 reserve_cpus=0,
+                gpu_grant=GpuGrant(),
                 notice=PreemptionNotice(),
             ),
         )

@@ -34,6 +34,7 @@ from pydantic_settings import (
 
 from executors.agent import object_store
 from executors.jobs import numbers, textfiles
+from executors.machine import gpu_grant
 from executors.machine.owner_hours import OwnerHours
 from executors.storage.disk_errors import trouble_with
 from ringrift_cluster.config.members import NODE_ID, SettingsError
@@ -145,6 +146,7 @@ class Settings(BaseSettings):
     cpu_slots: int | None = Field(
         None, ge=0, le=1024, description="Workload processes without a GPU; else one for each core."
     )
+    gpus: str = Field("all", description="GPUs to offer: indexes or UUIDs as in nvidia-smi -L, or none; else all.")
     max_processes: int = Field(
         0,
         ge=0,
@@ -288,6 +290,15 @@ class Settings(BaseSettings):
     @classmethod
     def _split(cls, value: object) -> object:
         return tuple(p for p in re.split(r"[,\s]+", value) if p) if isinstance(value, str) else value
+
+    @field_validator("gpus", mode="before")
+    @classmethod
+    def _gpus(cls, value: object) -> str:
+        text = ",".join(map(str, value)) if isinstance(value, list) else value
+        if not isinstance(text, str):  # a bare number could be a count or an index
+            raise ValueError('it must be a list of indexes or UUIDs such as [0, 1], "all" or "none"')
+        gpu_grant.parse_setting(text)
+        return text
 
     @field_validator("labels")
     @classmethod

@@ -27,6 +27,8 @@ from statemachine.types import Needs
 WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
+#: GPU memory of a fleet training: the activations of one batch, a fifth more for gradients, and 1 GiB for CUDA
+TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
 #: the feature level from which the programs of all nodes know nets with lines, and soft policies
 LINES_LEVEL = 3
 
@@ -348,12 +350,17 @@ def fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """Settings for GPU machines: selfplay shares a GPU by its reserved memory, training takes one whole."""
     gib = 1 << 30
     selfplay = Needs(gpus=1, vram_bytes=4 * gib, ram_bytes=4 * gib)
-    training = Needs(gpus=1, ram_bytes=16 * gib)
-    configs = {f"{board}_{n}p": fleet_sizes(board, n) for board in BOARDS for n in PLAYERS}
+    training = {
+        board: Needs(gpus=1, vram_bytes=size * gib, ram_bytes=16 * gib) for board, size in TRAINING_VRAM_GIB.items()
+    }
     return {
         "timing": st.Timing(backoff_jitter_percent=20),
         **{f"template/{name}": template for name, template in templates(5, level).items()},
-        **{f"config/{key}": game_config(sizes, selfplay, training) for key, sizes in configs.items()},
+        **{
+            f"config/{board}_{n}p": game_config(fleet_sizes(board, n), selfplay, training[board])
+            for board in BOARDS
+            for n in PLAYERS
+        },
     }
 
 

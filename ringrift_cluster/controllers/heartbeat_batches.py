@@ -88,6 +88,7 @@ class HeartbeatCollector:
                 beat.progress or held.beat.progress,
                 beat.load or held.beat.load,
                 held.beat.programs if beat.programs is None else beat.programs,
+                held.beat.idle_gpus if beat.idle_gpus is None else beat.idle_gpus,
             )
             held.beat = newer
             held.answers.append(answer)

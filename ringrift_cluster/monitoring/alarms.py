@@ -7,14 +7,14 @@ from typing import NamedTuple
 from ringrift_cluster.controllers.late_work import late_work
 from ringrift_cluster.controllers.reasons import Reasons
 from ringrift_cluster.monitoring.kept import Kept
-from statemachine.alarms import current
+from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State
 
 
 def all_alarms(state: State) -> tuple[Alarm, ...]:
     """What an operator should look at, as `/status`, the metrics and the webhook say it."""
-    return (*late_work(state), *current.alarms(state))
+    return (*late_work(state), *current.alarms(state), *idle_gpus.alarms(state))
 
 
 class Worries(NamedTuple):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
@@ -23,6 +24,7 @@ from executors.jobs.state_db import StateDbError
 from executors.jobs.turns import NoTurn, Turn
 from executors.machine import cgroups, host
 from executors.machine.disk_floor import DiskFloor
+from executors.machine.gpu_grant import GpuGrant
 from executors.machine.gpu_health import Telemetry
 from executors.machine.owner_hours import OwnerHours
 from executors.machine.preemption_notice import PreemptionNotice
@@ -247,6 +249,7 @@ def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
     spared = int(votes and cgroups.usable_cores() >= SPARE_CORES)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
+        gpu_grant=GpuGrant.of(config.gpus, os.environ),
         max_processes=config.max_processes,
         starts_per_s=config.starts_per_s,
         reserve_cpus=config.reserve_cpus if config.reserve_cpus is not None else spared,

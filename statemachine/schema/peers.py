@@ -54,6 +54,8 @@ class Peer(Struct, frozen=True, gc=False):
     left: str = ""
     load: Annotated[MachineLoad | UnsetType, Since(2)] = UNSET
     programs: Annotated[dict[str, str] | UnsetType, Since(3)] = UNSET
+    #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
+    idle_gpus: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
 
     @property
     def lacking(self) -> dict[str, str]:

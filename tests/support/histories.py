@@ -160,7 +160,8 @@ def _beats(state: State, rng: random.Random) -> Iterator[Command]:
         row = state.peers.get(name)
         jobs = state.index.live_jobs_of(name)[:3]
         seen = tuple(JobProgress(j, state.jobs[j].fence, {"games": rng.randint(0, 9)}, {"games": 9}) for j in jobs)
-        beats.append(Beat(name, row.incarnation if row else 1, progress=seen))
+        idle = ("gpu0",)[: rng.randint(0, 1)] if state.cluster.feature_level >= 4 else None
+        beats.append(Beat(name, row.incarnation if row else 1, progress=seen, idle_gpus=idle))
     yield RecordHeartbeats(tuple(beats))
 
 
@@ -184,6 +185,7 @@ def _operate(state: State, rng: random.Random) -> Iterator[Command]:
             PauseCluster(rng.random() < 0.2),
             RaiseFeatureLevel(rng.randint(1, state.cluster.feature_level)),
             setting("controller/place", st.Controller(enabled=rng.random() < 0.5)),
+            *([ChangeSetting("controller/place", "")] if state.cluster.feature_level >= 4 else []),
         )
     )
 

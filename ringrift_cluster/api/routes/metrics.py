@@ -88,6 +88,7 @@ def of_cluster(view: Overview, worries: Collection[Alarm]) -> Iterator[Metric]:
     yield gauge("cluster_peers_refusing_work", "Peers that are there and take no work, for a low disk say", refusing)
     found = {alarm.kind: alarm.count for alarm in worries}
     yield gauge("nodes_deviating", "Nodes whose match results do not fit the others'", found.get("deviating_nodes", 0))
+    yield gauge("cluster_gpus_idle", "GPUs that jobs hold and do not use", found.get("idle_gpus", 0))
     yield gauge("audits_differing", "Evaluations that another node could not repeat", found.get("differing_audits", 0))
     yield gauge("work_queue_pending", "Items that wait", work[WorkStatus.PENDING])
     yield gauge("work_queue_running", "Items whose job runs", work[WorkStatus.RUNNING])

@@ -105,6 +105,12 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: GPU {{ $labels.gpu }} of {{ $labels.instance }} has a fault and gets no work; `ringrift-node gpus list` says which.
+      - alert: RingriftGpuIdle
+        expr: max(ringrift_cluster_gpus_idle and on (job, instance) ringrift:current) > 0
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: A job holds a GPU and does not use it; `alarms` in `ringrift-node status` names the GPU and the job.
       - alert: RingriftCertificateEnds
         # A node whose certificate has ended cannot be scraped, so the last value of a day counts.
         expr: min by (instance) (last_over_time(ringrift_tls_certificate_left_seconds[1d])) < 1209600

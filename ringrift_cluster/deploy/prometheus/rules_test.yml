@@ -102,10 +102,12 @@ tests:
       - {series: 'ringrift_cluster_peers_alive{job="ringrift", instance="a"}', values: 4x40}
       - {series: 'ringrift_cluster_peers_refusing_work{job="ringrift", instance="a"}', values: 1x40}
       - {series: 'ringrift_work_stalled_seconds{job="ringrift", instance="a", work_type="training"}', values: 900x40}
+      - {series: 'ringrift_cluster_gpus_idle{job="ringrift", instance="a"}', values: 1x40}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples:
+          - {labels: '{alertname="RingriftGpuIdle"}', value: 1}
           - {labels: '{alertname="RingriftVoterSilent"}', value: 1}
           - {labels: '{alertname="RingriftPeerLost"}', value: 1}
           - {labels: '{alertname="RingriftNodeRefusesWork"}', value: 1}

@@ -1,0 +1,48 @@
+"""An agent with a simulated driver: the GPUs that it offers, gives to jobs and reports as idle."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from msgspec import structs
+
+from executors.machine import idle_gpus
+from executors.machine.gpu_grant import GpuGrant
+from ringrift_cluster.monitoring.alarms import all_alarms
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.types import Needs
+from tests.executors.agents import OPTIONS, node, program, run
+from tests.executors.memory import QUICK, eventually
+from tests.executors.nvml import Driver
+
+SHOWS_GPUS = "import os, time; print('sees', os.environ['CUDA_VISIBLE_DEVICES'], flush=True); time.sleep(600)"
+
+
+def test_a_job_gets_the_granted_gpu_and_raises_an_alert_while_it_leaves_it_idle(
+    tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(idle_gpus, "START_UP_S", 0.0)
+    grant = GpuGrant.of("all", {"CUDA_VISIBLE_DEVICES": "1"})
+    options = replace(OPTIONS, gpu_grant=grant, gpu_scan_every_s=0.0, feature_level=4)
+
+    async def go() -> None:
+        driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=0")
+        async with node(tmp_path / "n", options=options) as one:
+            cluster = one.cluster
+            assert [gpu.uuid for gpu in cluster.state.peers["n1"].facts.gpus] == ["GPU-b"]
+            cluster.must(RaiseFeatureLevel(4))
+            cluster.setting("timing", structs.replace(QUICK, gpu_idle_ms=1))
+            cluster.setting("template/t", program(SHOWS_GPUS))
+            cluster.add("w", "t", needs=Needs(gpus=1))
+            await one.says(cluster.place("w", "n1", gpus=("GPU-b",)).job, "sees GPU-b\n")
+
+            def is_alerted() -> bool:
+                return any(alarm.kind == "idle_gpus" for alarm in all_alarms(cluster.state))
+
+            await eventually(is_alerted)
+            driver.plays("device uuid=GPU-a", "device uuid=GPU-b busy=40")
+            await eventually(lambda: not is_alerted())
+
+    run(go)

@@ -1,0 +1,59 @@
+"""The node setting `gpus`, and the GPU memory that the fleet profile reserves."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import torch
+
+from executors.machine.gpu_grant import parse_setting
+from executors.workloads import games, net
+from executors.workloads.modelfile import NetSpec
+from ringrift_cluster.config import node_settings, settings_profiles
+from ringrift_cluster.config.members import SettingsError
+from statemachine.game_configs import GameConfig
+
+
+def load(folder: Path, value: str) -> tuple[str, ...] | None:
+    (folder / "node.toml").write_text(f"gpus = {value}\n")
+    return parse_setting(node_settings.load({}, folder / "node.toml").gpus)
+
+
+@pytest.mark.parametrize(
+    ("value", "entries"),
+    [('"0, 2"', ("0", "2")), ('[0, "GPU-a"]', ("0", "GPU-a")), ("[]", ()), ('"none"', ()), ('"all"', None)],
+)
+def test_gpus_are_given_as_text_or_as_a_list(tmp_path: Path, value: str, entries: tuple[str, ...] | None) -> None:
+    assert load(tmp_path, value) == entries
+
+
+@pytest.mark.parametrize("value", ["2", "true", "[true]", "[-1]", '"cuda:0"'], ids=str)
+def test_a_count_or_anything_else_that_names_no_gpu_is_refused(tmp_path: Path, value: str) -> None:
+    with pytest.raises(SettingsError, match="gpus"):
+        load(tmp_path, value)
+
+
+def saved_bytes(network: net.Net, observation: torch.Tensor) -> int:
+    """Return the memory that a forward pass keeps for the backward pass."""
+    sizes = {}
+
+    def keep(tensor: torch.Tensor) -> torch.Tensor:
+        sizes[tensor.untyped_storage().data_ptr()] = tensor.untyped_storage().nbytes()
+        return tensor
+
+    with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
+        network(observation)
+    return sum(sizes.values())
+
+
+@pytest.mark.parametrize("board", settings_profiles.BOARDS)
+def test_a_training_reserves_its_activations_and_a_margin(board: str) -> None:
+    game, sizes = games.load(f"{board}_4p"), settings_profiles.fleet_sizes(board, 4)
+    network = net.untrained(game, NetSpec(game.key, sizes.channels, sizes.blocks, lines=True), 0).train()
+    one, two = (saved_bytes(network, torch.from_numpy(game.observe(game.start(count)))) for count in (1, 2))
+    activations = one + (two - one) * (sizes.batch_size - 1)
+    config = settings_profiles.fleet()[f"config/{game.key}"]
+    assert isinstance(config, GameConfig)
+    assert config.training.stage.needs is not None
+    assert config.training.stage.needs.vram_bytes >= 1.2 * activations + (1 << 30)

@@ -1,0 +1,40 @@
+"""The alert for idle GPUs follows the heartbeats of their nodes."""
+
+from __future__ import annotations
+
+from statemachine.alarms.idle_gpus import alarms
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.types import Beat, Needs
+from tests.support.state_machine import Cluster, beat, bound, completed, given, item, node, started, template
+
+
+def report(*gpus: str) -> RecordHeartbeats:
+    return RecordHeartbeats((Beat("a", 1, idle_gpus=gpus),))
+
+
+def running(level: int = 4) -> Cluster:
+    cluster = given(RaiseFeatureLevel(level), template(), node("a", gpus=2, feature_level=4))
+    return cluster.when(item("w", needs=Needs(gpus=1)), bound("w", "a", ("gpu0",)), started("w"))
+
+
+def counts(cluster: Cluster) -> list[int]:
+    return [alarm.count for alarm in alarms(cluster.state)]
+
+
+def test_the_alert_names_an_assigned_idle_gpu_until_it_is_used_or_released() -> None:
+    cluster = running().when(report("gpu0", "gpu1"), beat("a"))
+    (alarm,) = alarms(cluster.restored().state)
+    assert (alarm.kind, alarm.count) == ("idle_gpus", 1)
+    assert all(name in alarm.sentence for name in ("gpu0", "w.1"))
+    assert counts(cluster.when(report())) == []
+    assert counts(cluster.when(report("gpu0"), completed("w"))) == []
+
+
+def test_a_report_ends_when_its_node_restarts_or_is_silent() -> None:
+    assert counts(running().when(report("gpu0"), node("a", gpus=2, incarnation=2, feature_level=4))) == []
+    assert counts(running().when(report("gpu0")).after(60_000)) == []
+
+
+def test_nothing_is_stored_below_feature_level_4() -> None:
+    assert not running(3).when(report("gpu0")).state.peers["a"].idle_gpus
