@@ -22,6 +22,7 @@ from statemachine.errors import Code, Refused
 from statemachine.query_results import File, Manifest, Share
 from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.jobs import Job
+from statemachine.schema.plans import PlanStatus
 from statemachine.schema.work import Work
 from statemachine.state import State, Txn
 from statemachine.types import Output
@@ -164,19 +165,29 @@ def forget(txn: Txn, cmd: ForgetArtifact) -> bool:
     row = txn.artifacts.get(cmd.digest)
     if row is None:
         return False
-    model = txn.models.get(cmd.digest)
-    if model is not None and model not in models.deletable_models(txn.state, model.config):
-        raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is a model and {model.status}; it is kept")
-    readers = txn.state.index.readers.get(cmd.digest, 0)
-    if readers:
-        raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is an input of {readers} open work items")
-    if project_versions.is_listed(txn.state, cmd.digest):
-        raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is a version of a project; it is kept")
-    if cmd.digest in txn.state.index.kept:
-        raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is needed to make a model again that somebody keeps")
+    refuse_needed(txn, row, readers=txn.state.index.readers.get(cmd.digest, 0))
     txn.artifacts.delete(cmd.digest)
     txn.emit("ArtifactForgotten", cmd.digest, reason=cmd.reason)
     return True
+
+
+def refuse_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
+    """Refuse the deletion of a file that is needed. `readers` is the number of open items that read it."""
+    digest, model = row.digest, txn.models.get(row.digest)
+    if model is not None and all(spare.digest != digest for spare in models.deletable_models(txn.state, model.config)):
+        raise Refused(Code.CONFLICT, f"artifact {digest} is a model and {model.status}; it is kept")
+    if readers:
+        raise Refused(Code.CONFLICT, f"artifact {digest} is an input of {readers} open work items")
+    if project_versions.is_listed(txn.state, digest):
+        raise Refused(Code.CONFLICT, f"artifact {digest} is a version of a project; it is kept")
+    if digest in txn.state.index.kept:
+        raise Refused(Code.CONFLICT, f"artifact {digest} is needed to make a model again that somebody keeps")
+
+
+def models_in_plans(state: State) -> frozenset[str]:
+    """Return the models and heuristic weights that play in a running tournament or test."""
+    running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
+    return frozenset(models.model_of(player) for players in running for player in players)
 
 
 def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:

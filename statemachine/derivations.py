@@ -1,7 +1,7 @@
 """Where models come from: the code, the parameters, the games and the machine time of their trainings.
 
 Work items, jobs and files are deleted in time, so a row of its own stays with each model. It has the sums of a window
-and not its files, of which there may be a thousand.
+and not its files, of which there may be thousands.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def _read(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
     """An item with those that made its inputs, and the games that the first of them read."""
     steps, games = [work], {}
     for step in steps:
-        for file in filter(None, (state.artifacts.get(i.digest) for i in step.spec.inputs)):
+        for file in filter(None, map(state.artifacts.get, step.reads)):
             if file.kind == "games":
                 games[file.digest] = file
                 continue

@@ -57,6 +57,9 @@ def input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Obstacle | No
         if unserved(needed.digest):
             text = f"its input {needed.name!r} is the file {needed.digest[:12]}, which no live node holds"
             return Obstacle("input_unserved", f"{text}; bring a holder back, or cancel the item")
+    if lost := next(filter(unserved, work.window or ()), ""):
+        text = f"its window has the file {lost[:12]}, which no live node holds"
+        return Obstacle("input_unserved", f"{text}; bring a holder back, or cancel the item")
     return None
 
 

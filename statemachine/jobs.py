@@ -298,11 +298,11 @@ def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
         )
     elif spec.work_type == "training":
         seen = spec.params.get("games_seen", "")
-        row = replace(
-            row,
-            training_jobs=row.training_jobs + 1,
-            games_at_training=int(seen) if seen.isdecimal() and len(seen) < 18 else row.games,
-        )
+        games = int(seen) if seen.isdecimal() and len(seen) < 18 else row.games
+        if txn.cluster.feature_level >= 4 and spec.config not in txn.branches.rows:
+            # Imported games may have been removed from the total while the training ran.
+            games = min(games, row.games)
+        row = replace(row, training_jobs=row.training_jobs + 1, games_at_training=games)
     elif cmd.match is not None:
         row = replace(row, evaluation_games=row.evaluation_games + games_of(cmd.match.tally))
     else:

@@ -22,6 +22,7 @@ from statemachine import (
     models,
     peers,
     populations,
+    removals,
     reproductions,
     searches,
     tokens,
@@ -37,6 +38,7 @@ from statemachine.commands.artifacts import (
     ForgetArtifact,
     RegisterArtifact,
     ReleaseHolder,
+    RemoveArtifacts,
     RequestSync,
 )
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
@@ -75,7 +77,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
-from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
 from statemachine.matches import gauntlets, plans
@@ -95,6 +97,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     RemovePeer: peers.remove,
     AddWork: work.add,
     AddWork2: work.add_chained,
+    AddWork3: work.add_with_window,
     ClaimWork: work.claim,
     PlaceWork: work.place,
     CancelWork: work.cancel,
@@ -116,6 +119,7 @@ HANDLERS: dict[type[Struct], Handler] = {
     RegisterArtifact: artifacts.register,
     AddGames: artifacts.add_games,
     ForgetArtifact: artifacts.forget,
+    RemoveArtifacts: removals.remove,
     RecordMatch: models.record_match,
     VoidMatch: jobs.void_match,
     StartGauntlet: gauntlets.start,

@@ -6,7 +6,7 @@ counters of the indexes and never scan a table.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import dropwhile, islice
 from typing import TYPE_CHECKING, Any
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from statemachine import checkpoints, deadlines, old_names, project_versions, speeds, usage
 from statemachine.cluster import OPERATOR_ACTED
+from statemachine.indexes.artifacts import GamesEntry
 from statemachine.program_templates import Template
 from statemachine.project_versions import ProjectVersion
 from statemachine.schema.artifacts import STORE, Artifact
@@ -28,6 +29,8 @@ from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.types import Input
+from statemachine.window_inputs import inputs_of
 
 if not TYPE_CHECKING:  # pragma: no branch
     __getattr__ = old_names.names_of(__name__)
@@ -72,7 +75,7 @@ def assignments(state: State, peer: str) -> list[Assignment]:
             continue
         work = speeds.settled(state.work[job.work], job)
         template = state.template(work.spec.template)
-        inputs = tuple(resolve(state, i.name, i.digest) for i in work.spec.inputs)
+        inputs = tuple(_resolve_all(state, inputs_of(state.artifacts, work)))
         saved = checkpoints.latest(state, work)
         kept = resolve(state, saved.path, saved.digest) if saved is not None else None
         lease_end_ms = deadlines.lease_end_ms(job, state.peers)
@@ -86,6 +89,16 @@ def resolve(state: State, name: str, digest: str) -> ResolvedInput:
     artifact = state.artifacts.get(digest)
     size = artifact.size_bytes if artifact else 0
     return ResolvedInput(name, digest, size, holders_of(state, artifact), store_nodes_of(state, artifact))
+
+
+def _resolve_all(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInput]:
+    """Resolve inputs, looking up each set of holders once, because a training window has thousands of files."""
+    by_holders: dict[object, ResolvedInput] = {}
+    for file in inputs:
+        row = state.artifacts.get(file.digest)
+        key = row and (row.holders, row.doubted)
+        alike = by_holders.get(key) or by_holders.setdefault(key, resolve(state, file.name, file.digest))
+        yield ResolvedInput(file.name, file.digest, row.size_bytes if row else 0, alike.holders, alike.store_nodes)
 
 
 def unserved(state: State, digest: str) -> bool:
@@ -197,18 +210,21 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
     """
     chosen: list[Artifact] = []
     total = 0
-    for _, digest in _games_for(state, config):
-        if there and unserved(state, digest):
+    # Thousands of files share a few sets of holders.
+    served: dict[str, bool] = {}
+    for _, digest, _, count, _, holders in games_for(state, config):
+        if holders not in served:
+            served[holders] = not (there and unserved(state, digest))
+        if not served[holders]:
             continue
-        artifact = state.artifacts[digest]
-        chosen.append(artifact)
-        total += artifact.counts.get("games", 0)
+        chosen.append(state.artifacts[digest])
+        total += count
         if total >= games:
             break
     return chosen[::-1]
 
 
-def _games_for(state: State, config: str) -> Iterator[tuple[int, str]]:
+def games_for(state: State, config: str) -> Iterator[GamesEntry]:
     """The selfplay files that a config learns from, newest first: its own and those of branches that it took over.
 
     A branch has those of its parent until its start, and perhaps those of its whole group.
@@ -218,10 +234,10 @@ def _games_for(state: State, config: str) -> Iterator[tuple[int, str]]:
         found = [row.branch for row in family.get(config, {}).values() if row.taken_over is not None]
     else:
         found = [row.branch for row in _sharing(state, branch)]
-    files = (reversed(state.index.artifacts.get(("games", key), ())) for key in (config, *found))
+    files = (reversed(state.index.games.get(key, ())) for key in (config, *found))
     if branch is None:
         return merge(*files, reverse=True)
-    before = dropwhile(lambda file: file[0] > branch.seq, _games_for(state, branch.spec.parent))
+    before = dropwhile(lambda file: file[0] > branch.seq, games_for(state, branch.spec.parent))
     return merge(*files, before, reverse=True)
 
 

@@ -17,6 +17,7 @@ from statemachine.errors import Code, Refused
 from statemachine.schema.models import Model
 from statemachine.schema.work import Reproduces
 from statemachine.state import State, Txn
+from statemachine.window_inputs import inputs_of
 
 WORK_TYPE = "reproduction"
 #: files that one sentence names
@@ -47,7 +48,7 @@ def missing(state: State, model: Model) -> str:
     if made is None:
         return f"the item {model.work!r} that made it is deleted" if model.work else "no item of this cluster made it"
     spec, version = made[0].spec, made[1].version
-    inputs = spec.inputs
+    inputs = inputs_of(state.artifacts, made[0])
     gone = [i.name for i in inputs if i.digest not in state.artifacts]
     if gone:
         more = f" and {len(gone) - MAX_NAMED} more" if len(gone) > MAX_NAMED else ""
@@ -74,7 +75,7 @@ def reproduce(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         timeout_ms=job.timeout_ms,
         unique="",
     )
-    answer = work.add(txn, again)
+    answer = work.add(txn, again, window=made[0].window)
     if "repeat" not in answer:
         txn.work.change(cmd.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
     return answer

@@ -16,14 +16,15 @@ from itertools import islice
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from statemachine import checkpoints, project_versions, speeds
-from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
+from statemachine import checkpoints, project_versions, queries, speeds
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
 from statemachine.errors import Code, Refused
 from statemachine.schema.jobs import LIVE_JOB, Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
 from statemachine.state import DEPENDENTS_LEVEL, State, Txn
 from statemachine.types import Input, Take, is_name
+from statemachine.window_inputs import inputs_of
 
 #: pending items of one type and config that a claim checks, from the front of the queue
 CLAIM_SCAN = 512
@@ -47,7 +48,9 @@ def _other_content(work: str) -> Refused:
     return Refused(Code.CONFLICT, f"work {work!r} exists with other content; choose another id")
 
 
-def add(txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET) -> dict[str, object]:
+def add(
+    txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET, window: tuple[str, ...] | UnsetType = UNSET
+) -> dict[str, object]:
     """Queue an item; the same item under the same id is not queued twice."""
     old = txn.work.get(cmd.work)
     if old is not None:
@@ -86,10 +89,24 @@ def add(txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET) -> 
             ready_at_ms=now,
             expires_at_ms=now + cmd.ttl_ms if cmd.ttl_ms else 0,
             takes=takes,
+            window=window,
         ),
     )
     txn.emit("WorkQueued", cmd.work, type=cmd.work_type, config=cmd.config)
     return {"work": cmd.work, "status": "pending"}
+
+
+def _spec_of(cmd: AddWork) -> AddWork:
+    """Return a later version of the command as the plain AddWork that a row stores."""
+    return AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
+
+
+def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
+    """Queue an item that reads the current training window of its config."""
+    window = tuple(file.digest for file in queries.window(txn.state, cmd.config, cmd.window_games, there=True))
+    if not window:
+        raise Refused(Code.CONFLICT, f"work {cmd.work!r} reads games of {cmd.config}, but no live node holds any")
+    return add(txn, _spec_of(cmd), window=window)
 
 
 def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
@@ -99,7 +116,7 @@ def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
         raise Refused(Code.INVALID, f"work {cmd.work!r} has two inputs of one name")
     if unnamed := {take.work for take in cmd.takes}.difference(cmd.depends_on):
         raise Refused(Code.INVALID, f"work {cmd.work!r} takes a file of {min(unnamed)!r} and does not depend on it")
-    asked = AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
+    asked = _spec_of(cmd)
     old = txn.work.get(cmd.work)
     if old is not None:
         given = tuple(i for i in old.spec.inputs if i.name not in names)
@@ -191,7 +208,7 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
         rows = [txn.jobs.require(job) for job in earlier]
         if rows[0].peer != cmd.peer:
             raise Refused(Code.CONFLICT, f"claim {cmd.claim!r} is one of {rows[0].peer!r}; choose another id")
-        return [claim_answer(job, txn.work.require(job.work)) for job in rows]
+        return [claim_answer(txn.state, job, txn.work.require(job.work)) for job in rows]
     if txn.cluster.paused:
         raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'by an operator'}")
     peer = txn.peers.get(cmd.peer)
@@ -213,7 +230,7 @@ def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
                 continue
             exclusive.add((spec.work_type, spec.config))
         job = grant(txn, row, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
-        answer.append(claim_answer(job, row))
+        answer.append(claim_answer(txn.state, job, row))
         if len(answer) >= cmd.limit:
             break
     return answer
@@ -243,7 +260,7 @@ def _queued(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
     return queues[0] if len(queues) == 1 else merge(*queues)
 
 
-def claim_answer(job: Job, row: Work) -> dict[str, object]:
+def claim_answer(state: State, job: Job, row: Work) -> dict[str, object]:
     """What a claiming worker is told about its job."""
     spec = row.spec
     return {
@@ -253,7 +270,7 @@ def claim_answer(job: Job, row: Work) -> dict[str, object]:
         "work_type": spec.work_type,
         "config": spec.config,
         "params": speeds.params_of(row, job),
-        "inputs": {i.name: i.digest for i in spec.inputs} if spec.inputs else {},
+        "inputs": {i.name: i.digest for i in inputs_of(state.artifacts, row)} if spec.inputs or row.window else {},
         "attempt": row.attempts + 1,
         "lease_ms": job.lease_ms,
         "timeout_ms": job.timeout_ms,

@@ -37,7 +37,7 @@ CHECKPOINT = "training.pt"
 #: a checkpoint of another one, such as an earlier release's, is not continued
 OPTIMIZER = "muon"
 GRADIENT_CLIP = 4.0
-MAX_SHARDS = 4096
+MAX_SHARDS = 1_000_000
 VALIDATION_CHUNK = 1024
 LAST_RATE = 0.1  # of the learning rate, at the end of the cosine
 WARM_UP = 0.05  # of the steps; the first ones of AdamW move every weight by the whole rate, whatever the gradient

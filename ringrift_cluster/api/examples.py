@@ -26,6 +26,7 @@ from ringrift_cluster.protocol import (
     models,
     peers,
     projects,
+    removals,
     searches,
     settings,
     ssh_tournaments,
@@ -107,6 +108,10 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (
         models.Rollback(config="hex8_2p", model=DIGEST, reason="loses to random", previous=CHAMPION),
         {"model": DIGEST, "previous": CHAMPION},
+    ),
+    (
+        removals.Removal(files=(DIGEST,), kind="games", config="hex8_2p", reason="it is truncated"),
+        {"removed": [DIGEST], "cancelled": []},
     ),
     (models.Keeping(model=DIGEST, config="hex8_2p"), True),
     (peers.DrainedGpu(node_id="gpu-1", gpu=GPU.uuid, reason="it is being reset", for_seconds=3600.0), True),

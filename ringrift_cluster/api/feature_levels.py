@@ -12,7 +12,7 @@ from ringrift_cluster.protocol.base import View
 from statemachine import setting_texts
 from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Effect, effect_of, kind_of, level_of
-from statemachine.commands.artifacts import AddGames
+from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import VoidNodeMatches
@@ -33,6 +33,7 @@ ASKED: dict[type[Struct], str] = {
     KeepModel: "keeping a model with its games",
     ReproduceModel: "making a model again",
     AddGames: "adding games",
+    RemoveArtifacts: "removing files",
 }
 
 

@@ -8,10 +8,12 @@ from typing import Annotated
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import CliCall, Limit, Reason, note_others
 from ringrift_cluster.cli.output import many, outcome_line, short, size
+from ringrift_cluster.cli.removals import remove_artifacts
 from ringrift_cluster.cli.table import Cells, Printable, Table
 from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus
 
 app = Group(help="Files: where they are, and missing copies.")
+app.command("remove")(remove_artifacts)
 
 #: what a node holds
 HELD: Cells = {

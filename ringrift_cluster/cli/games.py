@@ -18,20 +18,23 @@ from ringrift_cluster.cli.context import (
     EXIT_USAGE,
     CliCall,
     Config,
+    Limit,
     fail,
     note_unknown,
 )
 from ringrift_cluster.cli.output import many
 from ringrift_cluster.cli.play import play
-from ringrift_cluster.cli.table import Printable, Table
+from ringrift_cluster.cli.removals import remove_games
+from ringrift_cluster.cli.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.games import GamesFile, ShownGame
 from statemachine.game_configs import GameConfig
 from statemachine.program_templates import OutputRule, Template
 
-app = Group(help="Look at games, add some that were played elsewhere, or play against a model.")
+app = Group(help="Look at games, add or remove files of games, or play against a model.")
 app.command("play")(play)
+app.command("remove")(remove_games)
 
 
 class AddedFile(msgspec.Struct, frozen=True):
@@ -65,6 +68,20 @@ def add(
     call.emit(AddedFiles(added, config, total), _lines)
     if not total:
         raise Exit(EXIT_REFUSED)
+
+
+@app.command("list")
+def list_(
+    call: CliCall,
+    config: Config,
+    limit: Limit = 100,
+    after: Annotated[str, Option(help="Continue after the file with this digest.")] = "",
+) -> None:
+    """List the games files of a config, newest first."""
+    page = call.client.games(config, limit=limit, after=after)
+    cells: Cells = {"digest": lambda row: row.file[:12]}
+    note = f"there are more: continue with --after {page.next}" if page.next else ""
+    call.emit_list(page, "digest games model name created=created_at_ms:ago", cells, note=note, config=config)
 
 
 @app.command("show")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ringrift_cluster.controllers import bad_games
 from ringrift_cluster.controllers.branches import misfit
 from ringrift_cluster.controllers.promotion import open_tests, untested_candidates
 from ringrift_cluster.controllers.validation import may_be_first
@@ -39,6 +40,9 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
         if enough := target_reached(state, key):
             return enough
         if config.selfplay.ahead_games and new >= config.selfplay.ahead_games:
+            if failed := bad_games.failed_training(state, key):
+                hint = bad_games.advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
+                return f"{new} games wait for a training, but {failed.work} failed: {hint}"
             game = state.index.game_of(key)
             more = f"`ringrift-node settings change config/{game} selfplay.ahead_games=N` has more played"
             ahead = config.selfplay.ahead_games
@@ -71,4 +75,6 @@ def _made_again(state: State, key: str, name: str) -> str:
     last = rows[-1] if rows else None
     if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
         return ""
-    return f"{last.work} is {last.status} and is made again after a while: {last.reason[:300]}"
+    failed = bad_games.failed_training(state, key) if last.status is WorkStatus.FAILED else None
+    hint = bad_games.advice(state, last) if failed is last else ""
+    return f"{last.work} is {last.status} and is made again after a while: {hint and hint + ': '}{last.reason[:300]}"

@@ -54,12 +54,6 @@ def play_plans(state: State) -> list[Command]:
     return [*commands, *(CancelWork(item.work, f"its plan is over: {plan.status}") for item, plan in over)]
 
 
-def models_in_plans(state: State) -> frozenset[str]:
-    """The models that play in a plan that is not over."""
-    running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
-    return frozenset(model_of(player) for players in running for player in players)
-
-
 def _go_on(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     name = plan.spec.plan
     results = results_of(state, name)

@@ -25,7 +25,7 @@ from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
 from statemachine.sorted_tuples import SortedTuples
 from statemachine.state import State
-from statemachine.types import Input, Needs
+from statemachine.types import Needs
 
 #: nodes with inputs of an item that are compared, where several suit it equally well
 MAX_ALIKE = 64
@@ -125,7 +125,7 @@ class Rooms(Generic[D]):
         self._planned: dict[str, Sequence[Job]] = {}
         self._rankings: dict[D, _Ranking] = {}
         self._looks = 0
-        self._holders: dict[tuple[Input, ...], Counter[str]] = {}
+        self._holders: dict[tuple[str, ...], Counter[str]] = {}
 
     def begin(self, *, everywhere: bool = False) -> None:
         """A pass begins: what the last one planned has happened by now, or does not."""
@@ -165,7 +165,7 @@ class Rooms(Generic[D]):
         best = next((place for place in ranking.order if place[-1] not in row.failed_on), ranking.order.first())
         if best is None or (self._of_all and ranking.changed):
             return None
-        local = self._local(state, row.spec.inputs)
+        local = self._local(state, row.reads)
         holders = (ranking.offers[name][0] for name in local if name in ranking.offers and name not in row.failed_on)
         alike = (place for place in holders if place[0] == best[0])
         _, slots, failures, name = min([best, *islice(alike, MAX_ALIKE)], key=lambda one: (-local.get(one[-1], 0), one))
@@ -201,11 +201,11 @@ class Rooms(Generic[D]):
                 ranking.order.add(place)
         return ranking
 
-    def _local(self, state: State, inputs: tuple[Input, ...]) -> Mapping[str, int]:
+    def _local(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
         """How many of these inputs each node has."""
         found = self._holders.get(inputs)
         if found is None:
-            artifacts = (state.artifacts.get(digest) for digest in {i.digest for i in inputs})
+            artifacts = (state.artifacts.get(digest) for digest in set(inputs))
             found = Counter(holder for one in artifacts if one is not None for holder in one.holders)
             self._holders[inputs] = found
         return found

@@ -14,7 +14,7 @@ How much is learnt from which games follows rules that AlphaZero and KataGo publ
 
 from __future__ import annotations
 
-from pathlib import PurePosixPath
+from msgspec import structs
 
 from ringrift_cluster.controllers.evaluations import participant, record
 from ringrift_cluster.controllers.promotion import untested_candidates
@@ -22,23 +22,26 @@ from ringrift_cluster.controllers.work_items import (
     STRANDED,
     failed_before,
     next_name,
+    numbered,
     params_at,
     stranded,
     waited_for,
     work_item,
 )
 from statemachine import queries
-from statemachine.commands import Command
-from statemachine.commands.work import CancelWork
+from statemachine.commands import FEATURE_LEVELS, Command
+from statemachine.commands.work import AddWork, AddWork3, CancelWork
 from statemachine.game_configs import GameConfig, Training
 from statemachine.matches.validations import failed_validation
+from statemachine.removals import training_chain
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
-from statemachine.schema.work import Work, WorkStatus
+from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import Input
+from statemachine.window_inputs import games_inputs
 
-#: the newest files that a training reads; an item has at most 1,024 inputs
+#: the most files that a command lists as inputs; `AddWork` allows 1,024 inputs
 MAX_FILES = 1_000
 #: of the window's growth: KataGo's `taper-window-exponent`
 WINDOW_EXPONENT = 0.65
@@ -68,23 +71,14 @@ def queue_training(state: State) -> list[Command]:
 def _train(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
     """The steps of a config and the training after them; nothing when its files or its parent cannot be had."""
     rules = config.training
-    # Without files that no node has: the training would wait for them for ever.
-    files = queries.window(state, key, window_games(rules, totals.games_behind), there=True)[-MAX_FILES:]
-    parent = _parent(state, key, config)
-    name = next_name(state, f"training-{key}-g{totals.generations + 1}")
+    name = _next_training(state, f"training-{key}-g{totals.generations + 1}")
     # Games may be there before the first model, as in a branch that makes other nets: training waits for it.
-    if not files or not parent or name is None:
+    if name is None or not (parent := _parent(state, key, config)):
         return []
-    games = tuple(
-        Input(name=f"games-{n:04d}{PurePosixPath(a.name).suffix or '.npz'}", digest=a.digest)
-        for n, a in enumerate(files)
-    )
-    init = (Input(name="init", digest=parent),)
-    commands: list[Command] = []
+    commands: list[AddWork] = []
     before = ""
     for step in config.steps:
-        inputs = () if before else games
-        commands.append(work_item(f"{name}-{step.name}", step.name, key, step.stage, inputs=inputs, data_of=before))
+        commands.append(work_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=before))
         before = f"{name}-{step.name}"
     training = work_item(
         name,
@@ -92,11 +86,34 @@ def _train(state: State, key: str, config: GameConfig, totals: Totals) -> list[C
         key,
         rules.stage,
         params={"games_seen": str(totals.games), **schedule(rules, totals)},
-        inputs=init if before else (*games, *init),
+        inputs=(Input(name="init", digest=parent),),
         unique=f"training/{key}",
         data_of=before,
     )
-    return [*commands, training]
+    first, *later = (*commands, training)
+    reader = _with_window(state, first, window_games(rules, totals.games_behind))
+    return [reader, *later] if reader is not None else []
+
+
+def _with_window(state: State, item: AddWork, games: int) -> AddWork | None:
+    """Return the item with the training window as its inputs, or None if no node can deliver any games."""
+    files = queries.window(state, item.config, games, there=True)
+    if not files:
+        return None
+    if len(files) > MAX_FILES and state.cluster.feature_level >= FEATURE_LEVELS[AddWork3]:
+        return AddWork3(**structs.asdict(item), window_games=games)
+    inputs = games_inputs(state.artifacts, [file.digest for file in files[-MAX_FILES:]])
+    return structs.replace(item, inputs=(*inputs, *item.inputs))
+
+
+def _next_training(state: State, stem: str) -> str | None:
+    """Return the name of the next training. The pause after a failure ends when one of its files has been removed."""
+    earlier, (name,) = numbered(state, stem)
+    if earlier and earlier[-1].status not in OPEN_WORK:
+        files = (digest for item in training_chain(state, earlier[-1]) for digest in item.reads)
+        if any(digest not in state.artifacts for digest in files):
+            return name
+    return next_name(state, stem)
 
 
 def _give_up(state: State, training: Work) -> list[Command]:

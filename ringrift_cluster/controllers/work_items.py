@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import chain
 
 from msgspec import structs
@@ -45,7 +45,13 @@ def is_available(state: State, digest: str) -> bool:
 
 def stranded(state: State, row: Work) -> bool:
     """Whether a pending item waits for a file that is lost."""
-    return row.status is WorkStatus.PENDING and any(is_lost(state, i.digest) for i in row.spec.inputs)
+    return row.status is WorkStatus.PENDING and _any_lost(state, row.reads)
+
+
+def _any_lost(state: State, digests: Iterable[str]) -> bool:
+    """Check one file for each set of holders, because a training window has thousands of files on a few nodes."""
+    by_holders = {row.holders: row.digest for row in map(state.artifacts.get, digests) if row is not None}
+    return any(is_lost(state, digest) for digest in by_holders.values())
 
 
 def models_read(state: State, key: str, wanted: Callable[[State, str], bool]) -> set[str]:

@@ -23,7 +23,7 @@ from statemachine.commands import cluster as cluster
 from statemachine.commands import jobs as jobs
 from statemachine.commands import peers as peers
 from statemachine.commands import tokens as tokens
-from statemachine.commands.artifacts import AddGames
+from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.base import MAX_COMMAND_BYTES, Base
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.gauntlets import ResumeGauntlet
@@ -33,7 +33,7 @@ from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, R
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
-from statemachine.commands.work import AddWork, AddWork2
+from statemachine.commands.work import AddWork, AddWork2, AddWork3
 from statemachine.types import Id, Natural, Short
 
 T = TypeVar("T")
@@ -76,6 +76,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     **dict.fromkeys((KeepModel, ReproduceModel), 3),
     AddGames: 3,
     ReportCheckpointProblem: 4,
+    **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
     RecordRating: 4,
 }

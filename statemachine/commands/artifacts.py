@@ -73,3 +73,10 @@ class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
 
     digest: Digest
     reason: Short = ""
+
+
+class RemoveArtifacts(Base, frozen=True, tag="artifact.remove"):
+    """Drop files at an operator's request, and cancel the trainings of the loop that read them."""
+
+    reason: Short
+    digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=1000)]

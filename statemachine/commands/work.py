@@ -45,6 +45,13 @@ class AddWork2(AddWork, frozen=True, tag="work.add.2"):
     takes: Annotated[tuple[Take, ...], Meta(max_length=32)] = ()
 
 
+class AddWork3(AddWork, frozen=True, tag="work.add.3"):
+    """Version 3 of AddWork: the item also reads a training window, which may have more files than fit in a command."""
+
+    #: the item reads the config's newest available files that together hold this many games
+    window_games: Annotated[int, Meta(ge=1)] = 1
+
+
 class ClaimWork(Base, frozen=True, tag="work.claim"):
     """Bind up to `limit` of the best pending items to a worker that runs them itself."""
 

@@ -2,9 +2,20 @@
 
 from __future__ import annotations
 
+import sys
+
 from statemachine.indexes.groups import update_sorted
 from statemachine.schema.artifacts import Artifact
 from statemachine.sorted_tuples import SortedTuples
+
+#: A games file as (seq, digest, config, games, whether it was imported, its holders as one string). Retention reads
+#: every file of a window in each pass, and looking up tens of thousands of rows would hold up the consensus thread.
+GamesEntry = tuple[int, str, str, int, bool, str]
+
+
+def _games_entry(row: Artifact) -> GamesEntry:
+    holders = sys.intern(" ".join(row.holders))
+    return row.seq, row.digest, sys.intern(row.config), row.counts.get("games", 0), not row.job, holders
 
 
 class ArtifactIndexes:
@@ -14,6 +25,8 @@ class ArtifactIndexes:
         super().__init__()
         #: artifacts by (kind, config), oldest first: (seq, digest)
         self.artifacts: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
+        #: the files of kind `games` by config, oldest first
+        self.games: dict[str, SortedTuples[GamesEntry]] = {}
         #: what each holder has, doubted copies included: (files, bytes) by (kind, config)
         self.held: dict[str, dict[tuple[str, str], tuple[int, int]]] = {}
         #: artifacts of which a holder's copy is doubted
@@ -28,6 +41,10 @@ class ArtifactIndexes:
         assert row is not None
         if old is None or new is None:
             update_sorted(self.artifacts, (row.kind, row.config), (row.seq, key), 1 if old is None else -1)
+        if row.kind == "games":
+            for version, by in ((old, -1), (new, 1)):
+                if version is not None:
+                    update_sorted(self.games, version.config, _games_entry(version), by)
         had = old.holders if old is not None else ()
         has = new.holders if new is not None else ()
         if had != has:

@@ -144,8 +144,8 @@ class WorkIndexes(DeadlineQueue):
                 group.made += key.startswith(group.stem)
                 count(group.asks, (spec.template, spec.needs), 1)
         if was_open != is_open:
-            if spec.inputs or spec.unique or spec.gauntlet:
-                self._opened(key, spec, 1 if is_open else -1)
+            if spec.inputs or row.window or spec.unique or spec.gauntlet:
+                self._opened(key, row, 1 if is_open else -1)
             if was_open:
                 self._forget_empty(spec.work_type, spec.config, group)
         return True
@@ -154,7 +154,7 @@ class WorkIndexes(DeadlineQueue):
         """Count the files that an item needs while it is kept."""
         for row, by in ((new, 1), (old, -1)):
             if row is not None and row.kept:
-                for digest in dict.fromkeys((*row.kept, *(needed.digest for needed in row.spec.inputs))):
+                for digest in dict.fromkeys((*row.kept, *row.reads)):
                     count(self.kept, digest, by)
 
     def _depend(self, key: str, spec: AddWork, *, may_run: bool) -> None:
@@ -169,10 +169,11 @@ class WorkIndexes(DeadlineQueue):
                 # It may have been kept for this one alone.
                 self.schedule("work", name, 1)
 
-    def _opened(self, key: str, spec: AddWork, by: int) -> None:
+    def _opened(self, key: str, row: Work, by: int) -> None:
         """An item became open, or is open no longer (-1)."""
-        for needed in spec.inputs:
-            count(self.readers, needed.digest, by)
+        spec = row.spec
+        for digest in row.reads:
+            count(self.readers, digest, by)
         if spec.unique:
             if by > 0:
                 self.unique[spec.unique] = key

@@ -93,6 +93,13 @@ class Work(Struct, frozen=True, gc=False):
     kept: Annotated[tuple[str, ...] | UnsetType, Since(3)] = UNSET
     #: it makes a model again
     reproduces: Annotated[Reproduces | UnsetType, Since(3)] = UNSET
+    #: the digests of the games files that it reads in addition to `spec.inputs`, oldest first; see `window_inputs`
+    window: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
+
+    @property
+    def reads(self) -> tuple[str, ...]:
+        """The digests of all its inputs."""
+        return (*(self.window or ()), *(file.digest for file in self.spec.inputs))
 
     @property
     def work(self) -> str:

@@ -204,8 +204,8 @@ def check_indexes(state: State) -> None:
     assert index.live_total == len(live)
     assert Counter({(t, c): g.live for t, c, g in index.groups()}) == Counter((j.work_type, j.config) for j in live)
     open_work = [w for w in state.work.values() if w.status in OPEN_WORK]
-    assert index.readers == Counter(i.digest for w in open_work for i in w.spec.inputs)
-    kept = [{*w.kept, *(i.digest for i in w.spec.inputs)} for w in state.work.values() if w.kept]
+    assert index.readers == Counter(digest for w in open_work for digest in w.reads)
+    kept = [{*w.kept, *w.reads} for w in state.work.values() if w.kept]
     assert index.kept == Counter(digest for files in kept for digest in files)
     playing = Counter(w.spec.gauntlet for w in open_work if w.spec.gauntlet)
     assert {name: len(items) for name, items in index.gauntlet_work.items()} == playing

@@ -64,6 +64,7 @@ class Fleet:
         self.machine = StateMachine()
         self.elapsed_ms = 0
         self.score = score
+        self.policies = POLICIES
         self.refused: list[tuple[Command, Result]] = []
         self.names: list[str] = []
         self.apply(RaiseFeatureLevel(level))
@@ -89,7 +90,7 @@ class Fleet:
     def decide(self, step_ms: int = 100) -> int:
         """One look of every policy; returns how many commands they gave."""
         given = 0
-        for policy in POLICIES if not self.state.cluster.paused else ():
+        for policy in self.policies if not self.state.cluster.paused else ():
             commands = policy(self.state)
             given += len(commands)
             if commands:
@@ -116,21 +117,27 @@ class Fleet:
             "training": self._model,
             "selfplay": self._games,
             "evaluation": self._match,
+            "export": self._export,
         }[spec.work_type]
         return done(job)
 
     def _model(self, job: Job) -> CompleteJob:
         spec = self.state.work[job.work].spec
         # As with the real programs, weights follow from the seed and the inputs.
-        made_of = (job.work, spec.params["seed"], *(i.digest for i in spec.inputs))
+        made_of = (job.work, spec.params["seed"], *self.state.work[job.work].reads)
         output = Output("model.pt", digest_of(" ".join(made_of)), 1_000, "model")
         return CompleteJob(job.job, job.fence, counts={"steps": 10, "samples": 100}, outputs=(output,))
 
     def _games(self, job: Job) -> CompleteJob:
         games = int(params_of(self.state.work[job.work], job)["games"])
         counts = {"games": games, "positions": 20 * games}
-        output = Output("games.npz", digest_of(job.job), 5_000, "games", counts)
+        output = Output("games.npz", digest_of(job.job), 100 * games, "games", counts)
         return CompleteJob(job.job, job.fence, counts=counts, outputs=(output,))
+
+    def _export(self, job: Job) -> CompleteJob:
+        """Make a data set that is as large as the games that it reads."""
+        size_bytes = sum(self.state.artifacts[digest].size_bytes for digest in self.state.work[job.work].reads)
+        return CompleteJob(job.job, job.fence, outputs=(Output("data.npz", digest_of(job.job), size_bytes, "dataset"),))
 
     def _match(self, job: Job) -> CompleteJob:
         spec = self.state.work[job.work].spec

@@ -27,6 +27,7 @@ from statemachine.commands.artifacts import (
     ForgetArtifact,
     RegisterArtifact,
     ReleaseHolder,
+    RemoveArtifacts,
     RequestSync,
 )
 from statemachine.commands.branches import (
@@ -63,7 +64,7 @@ from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, St
 from statemachine.commands.populations import EndRound, Round, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
-from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
+from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
 from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
@@ -427,6 +428,14 @@ def _populations(state: State, rng: random.Random) -> Iterator[Command]:
     yield EndRound(f"{CONFIGS[0]}.p", Round(rng.randint(1, 20), elo, weakest, strongest, changes))
 
 
+def _windows(state: State, rng: random.Random) -> Iterator[Command]:
+    if rng.random() < 0.1:
+        name = f"windowed{rng.randrange(90)}"
+        yield AddWork3(name, "training", rng.choice(CONFIGS), template="run", window_games=rng.randint(1, 99))
+    if state.artifacts and rng.random() < 0.1:
+        yield RemoveArtifacts("a test", (rng.choice(list(state.artifacts)),))
+
+
 def _configs(state: State) -> tuple[str, ...]:
     return (*CONFIGS, *state.branches)
 
@@ -469,6 +478,7 @@ _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
     _ratings,
+    _windows,
 )
 
 

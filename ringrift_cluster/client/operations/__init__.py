@@ -8,6 +8,7 @@ from ringrift_cluster.client.operations.files import FileOperations
 from ringrift_cluster.client.operations.models import ModelOperations
 from ringrift_cluster.client.operations.nodes import NodeOperations
 from ringrift_cluster.client.operations.projects import ProjectOperations
+from ringrift_cluster.client.operations.removals import RemovalOperations
 from ringrift_cluster.client.operations.tokens import TokenOperations
 from ringrift_cluster.client.operations.tournaments import TournamentOperations
 from ringrift_cluster.client.operations.work import WorkOperations
@@ -21,6 +22,7 @@ class Operations(
     TournamentOperations,
     BranchOperations,
     FileOperations,
+    RemovalOperations,
     ProjectOperations,
     TokenOperations,
 ):

@@ -34,6 +34,7 @@ EXPECTED = {
     "GET /games": 400,
     "GET /games/{digest}": 404,
     # The node that takes work is not there: tests/ringrift_cluster/api/test_play.py
+    "POST /artifacts/remove": 404,
     "POST /games/play": 502,
     "GET /jobs/{job_id}/log": 404,
     "GET /jobs/{job_id}/losses": 404,

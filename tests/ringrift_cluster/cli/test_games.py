@@ -10,7 +10,8 @@ from click.testing import CliRunner
 from executors.jobs.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.artifacts import AddGames, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.feeding import Voter, services_of
 from tests.support.served import served
 
@@ -41,3 +42,27 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
         assert "hex8_2p has 4 games" in show("hex8_2p", "5", code=5)
         assert "has 2 moves" in show("hex8_2p", "--move", "9", code=2)
     assert asked[:3] == [("2", 2), ("1", 2), ("1", 1)]
+
+
+def test_files_are_listed_and_removed_by_name_or_digest_and_a_wrong_name_changes_nothing(tmp_path: Path) -> None:
+    voter = Voter("a", tmp_path)
+    first, second, third, other, upload = "a" * 64, "a" * 63 + "b", "c" * 64, "d" * 64, "e" * 64
+    names = {first: "old.db", second: "twice.db", third: "twice.db"}
+    voter.run(RaiseFeatureLevel(4), *(AddGames(digest, 9, "hex8_2p", "a", 2, name) for digest, name in names.items()))
+    voter.run(AddGames(other, 9, "hex8_3p", "a", 2), RegisterArtifact(upload, 9, "input", "hex8_2p", "a"))
+    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+
+        def run(*words: str, code: int = 0) -> str:
+            done = CliRunner().invoke(app, words, env={"RINGRIFT_API": url})
+            assert done.exit_code == code, done.output
+            return done.output
+
+        assert third[:12] in run("games", "list", "hex8_2p")
+        for unknown in ("new.db", "ccc", other, upload):
+            run("games", "remove", "hex8_2p", "old.db", unknown, code=5)
+        for ambiguous in ("twice.db", "a" * 12):
+            assert second in run("games", "remove", "hex8_2p", ambiguous, code=1)
+        assert len(voter.machine.state.artifacts) == 5
+        assert first in run("games", "remove", "hex8_2p", "old.db", "C" * 8)
+        assert json.loads(run("artifacts", "remove", upload, "--json"))["result"]["removed"] == [upload]
+    assert set(voter.machine.state.artifacts) == {second, other}

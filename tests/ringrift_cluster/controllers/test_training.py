@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.idle_stages import idle_stage
 from ringrift_cluster.controllers.selfplay import queue_selfplay
 from ringrift_cluster.controllers.training import queue_training, schedule, window_games
 from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS, RETRY_AFTER_MS, STRANDED
-from statemachine.commands import Command
-from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
+from statemachine.commands import Command, command_problem, encode_command
+from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
@@ -48,9 +49,9 @@ def moved(name: str, to: str) -> list[Command]:
     return [DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), to)]
 
 
-def played(*shards: tuple[str, str]) -> Cluster:
+def played(*shards: tuple[str, str], level: int = 2) -> Cluster:
     """A champion `m` on node a, and files of 600 games each with the node that made and holds them."""
-    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"), node("b"))
+    cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"), node("b"))
     cluster.do(*trained("m"), *moved("m", "a"))
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     for name, holder in shards:
@@ -292,3 +293,23 @@ def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
     cluster.do(setting(f"config/{CONFIG}", replace(config, training=training)))
     params = wanted(cluster).params
     assert (params["steps"], params["learning_rate"], params["batch_size"]) == ("120", "0.002", "64")
+
+
+@pytest.mark.parametrize("steps", [(), (Step("export", Stage("run")),)])
+@pytest.mark.parametrize(("level", "files"), [(3, 1_000), (4, 5_000)])
+def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
+    level: int, files: int, steps: tuple[Step, ...]
+) -> None:
+    cluster = played(level=level)
+    config = replace(cluster.state.configs()[CONFIG], steps=steps)
+    cluster.do(setting(f"config/{CONFIG}", config))
+    digests = [digest_of(f"g{n}") for n in range(5_200)]
+    cluster.apply(*(AddGames(digest, 9, CONFIG, "a", 1) for digest in digests))
+    commands = queue_training(cluster.state)
+    assert not any(command_problem(encode_command(command)) for command in commands)
+    cluster.do(*commands)
+    reads = cluster.state.work[commands[0].work].reads
+    assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
+    assert queue_training(cluster.state) == []
+    cluster.do(DropHolder(digests[-files], "a"))
+    assert {type(command) for command in queue_training(cluster.state)} == {CancelWork}

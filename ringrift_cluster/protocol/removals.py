@@ -1,0 +1,24 @@
+"""Requests to remove files from the cluster."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from ringrift_cluster.protocol.base import Requested
+from statemachine.types import Short
+
+
+class Removal(Requested, frozen=True, kw_only=True):
+    """Files to remove. Either all of them are removed, or none."""
+
+    #: each is a sha256, at least its first 8 digits, or the name under which games were added
+    files: Annotated[
+        tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(min_length=1, max_length=1000)
+    ]
+    #: if given, only files of this kind and config match
+    kind: Annotated[str, Meta(max_length=128)] = ""
+    config: Annotated[str, Meta(max_length=64)] = ""
+    #: recorded in the events
+    reason: Short = ""
