@@ -98,7 +98,7 @@ lowest: $(STAMP) ## the quick suites with the lowest versions that pyproject.tom
 	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]'
 	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(QUICK)
 
-fleet: $(STAMP) ## what 34 unlike GPUs do in 12 hours, in seconds of virtual time (ARGS="--hours 24 --fleet FILE --seed 2")
+fleet: $(STAMP) ## what 34 unlike GPUs do in 12 hours, in seconds of virtual time (ARGS="--hours 24 --fleet FILE --seed 2"; long run: "--days 60")
 	@$(BIN)/python -m tests.fleet $(ARGS)
 
 scripts: $(STAMP) ## the shipped templates against a RingRift checkout: CHECKOUT=/opt/ringrift/ai-service SCRIPTS_PYTHON=its/python

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
+from tests.fleet.long_run import LongRun
 from tests.fleet.simulation import DEFAULT, Simulation, read
 
 
@@ -16,7 +17,12 @@ def main() -> None:
     parser.add_argument(
         "--branches", type=int, default=0, help="so many ways of learning beside hex8_2p, after an hour"
     )
+    parser.add_argument("--days", type=int, default=0, help="make the long run of so many days, such as 60, instead")
     options = parser.parse_args()
+    if options.days:
+        for line in LongRun(options.seed).report_days(options.days):
+            print(line, flush=True)
+        return
     simulation = Simulation(read(options.fleet), options.seed)
     if options.branches:
         simulation.run(min(1, options.hours))

@@ -70,8 +70,9 @@ class Running:
 class Simulation:
     """The machines of a description, from their first minute on."""
 
-    def __init__(self, description: dict[str, Any], seed: int = 1) -> None:
+    def __init__(self, description: dict[str, Any], seed: int = 1, step_s: int = STEP_S) -> None:
         self.description = description
+        self.step_s = step_s
         self.rng = random.Random(seed)
         self.fleet = Fleet(peers=0, profile=Profile.FLEET, score=lambda work: self.rng.choice((1, 2, 3, 3)))
         for name, changes in description.get("settings", {}).items():
@@ -127,7 +128,7 @@ class Simulation:
         """Let the policies decide, then every job go on until the next heartbeat."""
         while self.fleet.decide(step_ms=0):
             pass
-        self.elapsed_s += STEP_S
+        self.elapsed_s += self.step_s
         jobs = self.fleet.live()
         sharers: dict[str, int] = defaultdict(int)
         for job in jobs:
@@ -137,13 +138,13 @@ class Simulation:
                 for uuid in job.gpus:
                     sharers[uuid] += 1
         for uuid, card in self.cards.items():
-            card.busy_s += STEP_S * (uuid in sharers)
+            card.busy_s += self.step_s * (uuid in sharers)
         for uuid in {uuid for job in jobs for uuid in job.gpus} - sharers.keys():
-            self.cards[uuid].starting_s += STEP_S
-        for _ in range(STEP_S // TICK_S):
+            self.cards[uuid].starting_s += self.step_s
+        for _ in range(self.step_s // TICK_S):
             # One entry moves the cluster clock by no more than that.
             self.fleet.apply(step_ms=TICK_S * 1_000)
-        self.fleet.beat(step_ms=STEP_S % TICK_S * 1_000)
+        self.fleet.beat(step_ms=self.step_s % TICK_S * 1_000)
         for job in jobs:
             self._advance(job, sharers)
 
@@ -171,14 +172,14 @@ class Simulation:
     def _advance(self, job: Job, sharers: dict[str, int]) -> None:
         progress, config = self.running[job.job], self.configs[job.config]
         if progress.start_s > 0:
-            progress.start_s -= STEP_S
+            progress.start_s -= self.step_s
             if progress.start_s <= 0:
                 self.fleet.apply(ReportJob(job.job, job.fence, "running"), step_ms=0)
         else:
             together = self.description["jobs"]["together"]
             shares = {uuid: together[min(n, len(together)) - 1] / n for uuid, n in sharers.items()}
             speed = sum(self.cards[uuid].speed * shares[uuid] for uuid in job.gpus) or self.description["jobs"]["cpu"]
-            done_s = min(progress.left_s, STEP_S * speed)
+            done_s = min(progress.left_s, self.step_s * speed)
             progress.left_s -= done_s
             config.work_s += done_s
         if job.config in self.description["jobs"].get("fail", ()) and job.work_type == "selfplay":
