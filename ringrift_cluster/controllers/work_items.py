@@ -90,8 +90,11 @@ def next_name(state: State, stem: str) -> str | None:
     """The name for another item: `stem` with the next free number.
 
     None while the last one is open, and for a while after it ended, so that there is time to repair what made it fail.
+    An item that was cancelled because its input was lost is replaced at once: the next one reads available files.
     """
     rows, (name,) = numbered(state, stem)
+    if rows and rows[-1].status is WorkStatus.CANCELLED and rows[-1].reason == STRANDED:
+        return name
     if rows and (rows[-1].status in OPEN_WORK or state.now_ms < again_at_ms(state, rows[-1])):
         return None
     return name

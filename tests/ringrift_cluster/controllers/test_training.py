@@ -155,8 +155,6 @@ def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> Non
     assert isinstance(command, CancelWork)
     assert command.work == waiting.work
     cluster.do(command)
-    assert queue_training(cluster.state) == []
-    cluster.after(RETRY_AFTER_MS, beating=("a",))
     assert inputs(wanted(cluster))[0] == [digest_of("g0"), digest_of("g1")]
 
 
