@@ -208,7 +208,9 @@ def restore(
 
     def add_files() -> None:
         if manifest.files:
-            backup_archive.extract(file, manifest, BlobStore(data_dir / "artifacts"))
+            folder = data_dir / "artifacts"
+            folder.mkdir(mode=0o700, exist_ok=True)
+            backup_archive.extract(file, manifest, BlobStore(folder))
 
     try:
         begun = begin(data_dir, first_voter(member), contents.header, contents.machine, add_files)
