@@ -22,7 +22,7 @@ LINUX_ONLY = {
         memfd_create pidfd_open pipe2 posix_fadvise posix_fallocate sched_getaffinity sched_setaffinity
         sched_setscheduler setxattr splice waitid""",
     resource: "prlimit",
-    select: "epoll POLLRDHUP",
+    select: "POLLRDHUP",
     signal: "pidfd_send_signal sigtimedwait sigwaitinfo SIGPWR SIGRTMIN",
     socket: "SOCK_CLOEXEC SOCK_NONBLOCK SO_PEERCRED TCP_CORK TCP_KEEPIDLE TCP_QUICKACK TCP_USER_TIMEOUT",
     time: "CLOCK_BOOTTIME",
@@ -67,7 +67,6 @@ for module, names in LINUX_ONLY.items():
         vars(module).pop(name, None)
     if hasattr(module, "__all__"):
         module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
-sys.modules["trio"] = None  # an optional import of httpcore, which insists on epoll when sys.platform is Linux
 fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, macos_fcntl
 os.fsync = lambda descriptor: sync("fsync", descriptor)
 platform.system = lambda: "Darwin"
