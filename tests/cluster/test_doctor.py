@@ -8,9 +8,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from executors.machine.gpu_driver import NvmlScanner, Scan
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.context import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.cli.doctor import EXIT_CHECK_FAILED
+from ringrift_cluster.protocol.doctor import DoctorCheck
+from statemachine.types import Gpu, PeerFacts
 from tests.support.cluster import TestCluster, eventually, free_ports
 
 
@@ -63,6 +66,22 @@ def test_a_machine_without_a_node_or_settings_is_examined_and_left_unchanged(tmp
     code, checks = doctor("--data-dir", str(tmp_path), "--python", "false")
     assert (code, checks["job"]) == (EXIT_CHECK_FAILED, "failed")
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(("visible", "granted"), [("1", ["GPU-1"]), ("", [])])
+def test_only_granted_gpus_are_examined(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, visible: str, granted: list[str]
+) -> None:
+    async def record(facts: PeerFacts, _: object) -> list[DoctorCheck]:
+        offered.extend(gpu.uuid for gpu in facts.gpus)
+        return []
+
+    offered: list[str] = []
+    monkeypatch.setattr(NvmlScanner, "scan", lambda _: Scan((Gpu("GPU-0"), Gpu("GPU-1"))))
+    monkeypatch.setattr("ringrift_cluster.node.doctor.gpus.check_gpus", record)
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", visible)
+    doctor("--data-dir", str(tmp_path))
+    assert offered == granted
 
 
 @pytest.mark.parametrize(

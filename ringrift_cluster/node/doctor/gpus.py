@@ -60,7 +60,9 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     if not gpus:
         return [DoctorCheck("gpu", CheckStatus.SKIPPED, "the node offers no NVIDIA GPU")]
     checks = [
-        DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: {gpu.fault}", DRIVER_FIX) for gpu in gpus if gpu.fault
+        DoctorCheck("gpu", CheckStatus.FAILED, f"{_label(gpu)}: {gpu.fault}", _fault_fix(gpu))
+        for gpu in gpus
+        if gpu.fault
     ]
     usable = [gpu for gpu in gpus if not gpu.fault]
     if probes is None:
@@ -85,6 +87,10 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
 
 def _label(gpu: Gpu) -> str:
     return f"{gpu.name} ({gpu.uuid})" if gpu.name else gpu.uuid
+
+
+def _fault_fix(gpu: Gpu) -> str:
+    return "correct the gpus setting or CUDA_VISIBLE_DEVICES" if gpu.fault.startswith("grant:") else DRIVER_FIX
 
 
 def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:

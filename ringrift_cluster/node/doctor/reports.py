@@ -23,6 +23,7 @@ from executors.agent.self_check import run_test_job
 from executors.drivers.local import LocalDriver
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu_driver import NvmlScanner, TimeLimitedScanner
+from executors.machine.gpu_grant import GpuGrant, GrantedGpus
 from executors.machine.host import GIB, Disk
 from ringrift_cluster.config.derived_config import NodeConfig, node_config
 from ringrift_cluster.config.node_settings import Settings, load
@@ -144,7 +145,8 @@ async def examine_machine(flags: Mapping[str, object], file: Path | None = None,
 
 
 async def _check_local_jobs(config: Settings, directory: Path, python: str) -> list[DoctorCheck]:
-    with contextlib.closing(TimeLimitedScanner(NvmlScanner())) as scanner:
+    granted = GrantedGpus(NvmlScanner(), GpuGrant.of(config.gpus, os.environ))
+    with contextlib.closing(TimeLimitedScanner(granted)) as scanner:
         scan = scanner.scan()
     machine = f"{sys.platform}-{platform.machine()}"
     facts = PeerFacts(platform=machine, gpus=scan.gpus, gpu_driver=scan.driver, cuda=scan.cuda)

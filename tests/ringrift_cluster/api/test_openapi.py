@@ -39,6 +39,7 @@ EXPECTED = {
     "GET /jobs/{job_id}/log": 404,
     "GET /jobs/{job_id}/losses": 404,
     "GET /peers/{peer_id}/gpus": 502,
+    "POST /admin/doctor": 502,
     "PUT /artifacts/{digest}": 422,
     "PUT /settings/{name}": 400,
     "POST /propose": 400,

@@ -225,7 +225,7 @@ def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -
 
 
 #: commands that take a game config to do something with it, also one that is not known yet
-MAKERS = {("work", "add"), ("search", "start"), ("workload", "try"), ("workload", "adopt"), ("serve",)}
+MAKERS = {("work", "add"), ("search", "start"), ("workload", "try"), ("workload", "adopt"), ("serve",), ("doctor",)}
 
 
 @pytest.mark.parametrize(
@@ -285,6 +285,7 @@ def test_all_commands_are_called_by_some_test() -> None:
         ("retire",), ("examples",), ("games", "add"), ("games", "show"),  # test_games.py
         ("games", "play"),  # test_play.py
         ("losses",),  # test_losses.py
+        ("doctor",),  # tests/cluster/test_doctor.py
     }  # fmt: skip
     others |= {path for path in ALL if path[0] == "branch"}  # test_branches.py
     others |= {path for path in ALL if path[0] == "fleet"}  # test_fleet.py
