@@ -6,6 +6,7 @@ share of the machines, as `priorities` tells, of these by priority, and then the
 their shares. Waiting long counts too: in one pass of five, the item of a class that has waited longest counts as its
 most urgent one, unless a verdict or a training waits.
 
+A large item that finds no room gets a reservation before a smaller item is placed, so that it is not overtaken forever.
 A training that has waited too long has the selfplay in its room stopped; the stopped jobs keep what they made.
 
 Which node and GPU an item gets is told in `node_selection`, for trainings in `training_placement`. The state machine
@@ -27,15 +28,16 @@ from executors.jobs.templates import seed_of
 from ringrift_cluster.controllers.critical_path import Awaited, awaited
 from ringrift_cluster.controllers.node_selection import Demand, NodeRoom, demand_of
 from ringrift_cluster.controllers.placement_nodes import nodes_of
-from ringrift_cluster.controllers.training_placement import overdue, training_rooms
+from ringrift_cluster.controllers.training_placement import TrainingDemand, outsizes, overdue, training_rooms
 from ringrift_cluster.controllers.turns import Turns
 from ringrift_cluster.controllers.work_items import placeholder_job
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import PlaceWork
-from statemachine.eligibility import WHOLE_GPU_TYPES, input_obstacle, item_obstacle
+from statemachine.eligibility import EXCLUSIVE_TYPES, WHOLE_GPU_TYPES, input_obstacle, item_obstacle
 from statemachine.indexes.work import WorkClass
+from statemachine.project_versions import lacked_of
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.work import Work
 from statemachine.state import State
@@ -48,6 +50,8 @@ LONG_MS, TURNS = 1_800_000, 5
 MAX_EXAMINED = 4_096
 #: items that leave a GPU to one whose board it suits better
 MAX_PASSED = 16
+#: items without room that one pass keeps track of, and reservations that it attempts for them
+MAX_BLOCKED, MAX_RESERVATIONS = 256, 16
 
 
 def place_work(state: State) -> list[Command]:
@@ -77,8 +81,12 @@ def next_pass(state: State, *, everywhere: bool = False) -> Pass:
         go_on(number)
     while len(one.commands) < MAX_PLACEMENTS and (turn := _next_turn(one, turns)) is not None:
         number, row, room = turn
+        if room is not None and one.reserve_before(row):
+            room = one.best_room(row)
         if room is not None:
             one.balance.add(one.give(row, room))
+        else:
+            one.block(row)
         go_on(number)
     return one
 
@@ -141,11 +149,17 @@ class Pass:
         nodes.refresh(state, everywhere=everywhere)
         self.balance = nodes.balance(state)
         self._rooms = nodes.for_work
+        self._reservable = nodes.for_trainings
+        #: items that had their turn and found no room, the most urgent first
+        self._blocked: list[Work] = []
+        self._attempts = 0
         self._live = Counter({(kind, config): group.live for kind, config, group in state.index.groups()})
         #: needs that no node can meet now
         self.unmet: set[Demand] = set()
         # Fences grow with each job, wherever it is placed, so that no class meets the turn always or never.
         self.old_first = seed_of(str(state.cluster.fence)) % TURNS == 0
+        # A reservation must last until jobs have ended, so the turn of old large items is a period instead of a pass.
+        self.old_large_first = state.now_ms // LONG_MS % TURNS == TURNS - 1
         self.unserved = cache(partial(queries.unserved, state))
         kept = training_rooms(state, nodes.for_trainings, self.balance)
         self.has_room = {training.work for training, _ in kept}
@@ -176,13 +190,49 @@ class Pass:
     def _running(self, work_type: str, config: str) -> int:
         return self._live[work_type, config]
 
-    def best_room(self, row: Work) -> NodeRoom | None:
-        spec = row.spec
+    def best_room(self, row: Work, unmet: set[Demand] | None = None) -> NodeRoom | None:
+        """Find room for an item. Without any, its demand is added to `unmet`, by default that of the pass."""
+        spec, unmet = row.spec, self.unmet if unmet is None else unmet
         demand = demand_of(self.state, spec.work_type, spec.config, self.state.needs_of(spec), spec.template)
-        room = self._rooms.best(self.state, demand, row) if demand not in self.unmet else None
+        room = self._rooms.best(self.state, demand, row) if demand not in unmet else None
         if room is None:
-            self.unmet.add(demand)
+            unmet.add(demand)
         return room
+
+    def block(self, row: Work) -> None:
+        """Record that an item had its turn and found no room."""
+        if len(self._blocked) < MAX_BLOCKED:
+            self._blocked.append(row)
+
+    def reserve_before(self, small: Work) -> bool:
+        """Reserve room for the blocked items that a smaller item would overtake; return whether any got some.
+
+        Reserving only now costs nothing while the cluster is full, or while all items have the same size.
+        """
+        given, blocked, self._blocked = len(self.given), self._blocked, []
+        for row in blocked:
+            if outsizes(self.state, row, small):
+                self._reserve(row)
+            else:
+                self._blocked.append(row)
+        return len(self.given) > given
+
+    def _reserve(self, row: Work) -> None:
+        """Keep a room for an item, unless no node could run it even when idle."""
+        state, spec = self.state, row.spec
+        if self._attempts >= MAX_RESERVATIONS or not self.could_run(row):
+            return
+        if spec.work_type in EXCLUSIVE_TYPES:
+            others = (state.work[name].spec for name in self.given)
+            if any((other.work_type, other.config) == (spec.work_type, spec.config) for other in others):
+                return
+        self._attempts += 1
+        for node in dict.fromkeys(room.peer.peer for room in self.given.values()):
+            self._reservable.plan(node, self._rooms.jobs(node))
+        lacked = lacked_of(state, spec.template, spec.config)
+        demand = TrainingDemand(spec.work_type, state.needs_of(spec), waits=True, lacked=lacked, preempts=False)
+        if (room := self._reservable.best(state, demand, row)) is not None:
+            self.give(row, room)
 
     def give(self, row: Work, room: NodeRoom) -> Job:
         """Place an item, or keep its room until the jobs there have ended."""
@@ -213,25 +263,33 @@ class _Class:
 
     def in_order(self) -> Iterator[Work]:
         """The items that lack only a node, as they have their turns."""
-        rows = self._runnable(islice(self._queue, self._most))
-        if not self._pass.old_first or (top := next(rows, None)) is None:
+        rows, state = self._runnable(islice(self._queue, self._most)), self._pass.state
+        large_first = self._pass.old_large_first and len(self._demands) > 1
+        if not (self._pass.old_first or large_first) or (top := next(rows, None)) is None:
             return rows
         # Nothing becomes so old that a verdict waits for it.
-        old = self._oldest() if awaited(self._pass.state, top) > Awaited.MODEL else None
+        if awaited(state, top) <= Awaited.MODEL:
+            return chain((top,), rows)
+        # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
+        unmet: set[Demand] = set()
+        old = next((row for row in self._aged() if outsizes(state, row, top)), None) if large_first else None
+        if old is None and self._pass.old_first:
+            old = next((row for row in self._aged() if self._pass.best_room(row, unmet) is not None), None)
+            if old is not None and outsizes(state, top, old) and self._pass.best_room(top, unmet) is None:
+                old = None
         if old is None or old is top:
             return chain((top,), rows)
         raised = replace(old, spec=replace(old.spec, priority=top.spec.priority))
         return chain((raised, top), (row for row in rows if row is not old))
 
-    def _oldest(self) -> Work | None:
-        """The oldest item that has waited long and that a node has room for."""
+    def _aged(self) -> Iterator[Work]:
+        """Yield the items that have waited long and lack only a node, the oldest first."""
         state = self._pass.state
         # Those of the lowest priority are the last ones.
         keys = islice(reversed(self._queue), self._most)
         # The age is looked at first, since it costs least and few items are old.
         long = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= LONG_MS]
-        rows = self._runnable(sorted(long, key=itemgetter(1)))
-        return next((row for row in rows if self._pass.best_room(row) is not None), None)
+        return self._runnable(sorted(long, key=itemgetter(1)))
 
     def _runnable(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
         one, state = self._pass, self._pass.state
