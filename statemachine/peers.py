@@ -25,7 +25,7 @@ from statemachine.commands.peers import (
 )
 from statemachine.errors import Code, Refused
 from statemachine.schema.artifacts import STORE
-from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import Txn
 from statemachine.types import GpuDrain
 
@@ -43,7 +43,7 @@ def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
         if len(txn.peers) >= txn.state.limits.peers:
             raise Refused(Code.LIMIT, f"the cluster holds {len(txn.peers)} peers; remove dead ones first")
     else:
-        _refuse_other_machine(old, cmd, now, txn.state.timing.heartbeat_ms)
+        _refuse_other_machine(txn, old, cmd)
         if cmd.incarnation < old.incarnation:
             raise Refused(
                 Code.STALE_INCARNATION,
@@ -77,9 +77,15 @@ def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
     return {"incarnation": cmd.incarnation, "clock_ms": now}
 
 
-def _refuse_other_machine(old: Peer, cmd: JoinPeer, now: int, heartbeat_ms: int) -> None:
-    fresh = old.status is PeerStatus.ALIVE and now - old.heard_at_ms <= 2 * heartbeat_ms
-    if fresh and old.boot_id != cmd.boot_id and old.address != cmd.address:
+def _refuse_other_machine(txn: Txn, old: Peer, cmd: JoinPeer) -> None:
+    """Keep the name of a live node from another machine. A rebooted machine joins once its old process is suspect."""
+    if old.status is not PeerStatus.ALIVE or old.boot_id == cmd.boot_id:
+        return
+    # Addresses do not identify machines: followers behind NAT all advertise loopback. The reboot of an SSH host is
+    # observed by its gateway, so it needs no wait.
+    strict = txn.cluster.feature_level >= 4 and not old.role == cmd.role == SSH
+    fresh = txn.now_ms - old.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
+    if strict or (fresh and old.address != cmd.address):
         raise Refused(
             Code.CONFLICT,
             f"the name {cmd.peer!r} belongs to a live node at {old.address}; give this node another --node-id",
@@ -152,6 +158,8 @@ def drain(txn: Txn, cmd: DrainPeer) -> bool:
         drain_reason=cmd.reason if cmd.drain else "",
         drain_deadline_ms=deadline,
     )
+    if cmd.drain and not row.draining and txn.cluster.feature_level >= 4:
+        txn.peers.change(cmd.peer, drained_at_ms=txn.now_ms)
     if row.draining != cmd.drain:
         txn.emit("PeerDrained" if cmd.drain else "PeerUndrained", cmd.peer, reason=cmd.reason)
     if not cmd.drain and row.held_until_ms:

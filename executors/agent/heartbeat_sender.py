@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
+from executors.agent.clones import AgentRefused as AgentRefused
+from executors.agent.clones import wait_for_predecessor
 from executors.agent.context import AgentContext
 from executors.agent.job_runner import JobRunner
 from executors.backoff import Backoff
@@ -31,12 +33,6 @@ SendHeartbeat = Callable[[Beat], Awaitable[int]]
 PROGRESS_PER_BEAT = 256
 #: a heartbeat is due at this share of its interval, since timers are never early and often late
 DUE = 0.9
-#: after so many heartbeat intervals the former process of a voter that was moved no longer seems to live
-MOVED_AFTER = 4
-
-
-class AgentRefused(Exception):  # noqa: N818
-    """The cluster does not take this process for the node it says it is; the text says what to do."""
 
 
 class Heartbeat:
@@ -92,9 +88,6 @@ class Heartbeat:
     async def join(self) -> None:
         """Register this process. Raises AgentRefused when another one has its name."""
         context, clock = self._context, self._context.clock
-        # The cluster clock stood still while no voter ran, so the former process of a voter that was moved to another
-        # machine seems to live until the clock has moved on.
-        patient_until_s = clock.boot_s() + MOVED_AFTER * context.timing.heartbeat_ms / 1000
         for pause_s in Backoff(0.1, 5.0).pauses():
             sent_s, facts = clock.boot_s(), self.facts
             command = JoinPeer(
@@ -112,10 +105,13 @@ class Heartbeat:
                     context.heard_s = sent_s
                     log.info("event=joined peer=%s incarnation=%d", context.peer, self.incarnation)
                     return
-                moved = result.code == Code.CONFLICT and self._role == "voter" and sent_s < patient_until_s
-                if result.code != Code.LIMIT and not moved:
+                if result.code == Code.CONFLICT:
+                    # After a reboot or a move, the previous process still counts as alive for a while.
+                    await wait_for_predecessor(context)
+                elif result.code == Code.LIMIT:
+                    log.warning("event=join_refused peer=%s detail=%s", context.peer, result.detail)
+                else:
                     raise AgentRefused(result.detail)
-                log.warning("event=join_refused peer=%s detail=%s", context.peer, result.detail)
             await asyncio.sleep(pause_s)
 
     async def run(self) -> None:

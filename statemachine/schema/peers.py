@@ -13,6 +13,8 @@ from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
 SSH = "ssh"
 #: how a node begins to say that it takes no work in these hours, which is as it should be
 OWNED = "its owner has it"
+#: how `not_ready` begins on a node that has a preemption notice
+PREEMPTED = "its provider takes this machine away"
 
 
 class PeerStatus(TextEnum):
@@ -56,6 +58,8 @@ class Peer(Struct, frozen=True, gc=False):
     programs: Annotated[dict[str, str] | UnsetType, Since(3)] = UNSET
     #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
     idle_gpus: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
+    #: when its last drain began
+    drained_at_ms: Annotated[int | UnsetType, Since(4)] = UNSET
 
     @property
     def lacking(self) -> dict[str, str]:

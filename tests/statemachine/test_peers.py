@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
-from statemachine.commands.cluster import ConfigureVoters
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer, RecordHeartbeats, RemovePeer, VouchForPeer
 from statemachine.errors import Code
@@ -251,3 +251,23 @@ def test_a_dead_peer_is_removed_without_a_drain_and_may_join_again():
 def test_a_failure_of_a_worker_that_is_no_peer_blames_nobody():
     cluster = given(item("w1"), claimed("c1", "stranger"), failed("w1"))
     assert cluster.state.peers == {}
+
+
+@pytest.mark.parametrize(("level", "refused"), [(3, False), (4, True)])
+def test_a_clone_with_the_same_address_cannot_evict_a_live_node(level, refused):
+    cluster = given(RaiseFeatureLevel(level), node("a"), item("w"), bound("w", "a")).after(40_000)
+    cluster.when(node("a", incarnation=2, boot="clone"))
+    assert (cluster.state.peers["a"].boot_id == "boot1") == refused
+    assert bool(cluster.state.index.live_jobs_of("a")) == refused
+
+
+def test_a_restart_joins_at_once_and_a_reboot_once_the_old_process_is_suspect():
+    cluster = given(RaiseFeatureLevel(4), node("a"), node("a", incarnation=2))
+    rebooted = node("a", incarnation=3, boot="boot2")
+    cluster.refuses(rebooted, Code.CONFLICT)
+    cluster.after(cluster.state.timing.suspect_after_ms).do(rebooted)
+
+
+def test_a_rebooted_ssh_host_joins_at_once():
+    before, after = (replace(node("h", incarnation=n, boot=f"boot{n}"), role="ssh") for n in (1, 2))
+    assert given(RaiseFeatureLevel(4), before, after).state.peers["h"].boot_id == "boot2"

@@ -25,8 +25,8 @@ from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Artifacts
 from statemachine.state import State
-from statemachine.types import Needs, PeerFacts
-from tests.executors.agents import GAMES, OPTIONS, QUICK, UNTIL_GO, WAIT, Node, node, program
+from statemachine.types import Needs
+from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
 from tests.executors.machine.test_gpus import ScriptedGpus
 from tests.executors.memory import MemoryCluster, eventually
 
@@ -83,23 +83,6 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
         one.cluster.must(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
         with pytest.raises(AgentRefused, match="newer process"):
             await one.task
-
-
-async def test_a_voter_that_was_moved_joins_once_its_former_process_is_silent(tmp_path: Path) -> None:
-    cluster = MemoryCluster()
-    cluster.setting("timing", QUICK)
-    cluster.must(JoinPeer("n1", 1, "before the move", "voter", "http://elsewhere:1", PeerFacts()))
-    one = Node(cluster, tmp_path, role="voter")
-    await one.joined()
-    assert cluster.state.peers["n1"].address == "http://n1:1"
-    await one.agent.stop()
-
-
-async def test_a_follower_with_the_name_of_a_node_that_lives_is_refused_at_once(tmp_path: Path) -> None:
-    cluster = MemoryCluster()
-    cluster.must(JoinPeer("n1", 1, "another machine", "follower", "http://elsewhere:1", PeerFacts()))
-    with pytest.raises(AgentRefused, match="belongs to a live node"):
-        await Node(cluster, tmp_path, role="follower").task
 
 
 async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
