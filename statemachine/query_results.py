@@ -27,8 +27,9 @@ class Alarm(Struct, frozen=True):
     `not_ready` (nodes that are there and take no work), `failed_tests` (candidates without a verdict),
     `rolled_back` (configs whose new champion lost to the one before it), `failing_selfplay` (configs whose selfplay
     always fails), `worse_than_guessing` (configs whose models know less than a constant guess), `not_learning`
-    (configs that make no progress, with the first one's reasons), `unknown_machines`, `machines_not_ended` or
-    `machines_without_node` (rented ones)."""
+    (configs that make no progress, with the first one's reasons), `unknown_machines`, `machines_not_ended`,
+    `machines_without_node` (rented ones), `last_copies` (leaving nodes whose files could not be copied) or
+    `under_replicated_models`."""
 
     kind: str
     work_type: str

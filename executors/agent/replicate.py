@@ -70,12 +70,13 @@ class Replicator:
         plan = await self._context.read(lambda state: artifact_copies.plan_copies(state, self.skip))
         self.skip = plan.next
         peer = self._context.peer
-        mine = [copy for copy in plan.copies if peer in (copy.target, copy.via)]
-        holds = [
-            c for c in plan.copies if c.address and c.target != peer and any(name == peer for name, _ in c.sources)
-        ]
+        fallbacks = [c for c in plan.fallbacks if c.target == peer or any(name == peer for name, _ in c.sources)]
+        patience_s = artifact_copies.FALLBACK_AFTER * rules.collect_ms / 1000
+        copies = [*plan.copies, *(c for c in fallbacks if self._missing_for_s(c) >= patience_s)]
+        mine = [copy for copy in copies if peer in (copy.target, copy.via)]
+        holds = [c for c in copies if c.address and c.target != peer and any(name == peer for name, _ in c.sources)]
         due = self._overdue(holds, 0.0 if at_once else rules.push_after_ms / 1000)
-        self._remember(mine + holds)
+        self._remember(mine + holds + fallbacks)
         self.waiting = len(mine)
         for copy in self._in_turn(mine, rules.files_per_job):
             if await self._try(copy, self._store if copy.via else self._copy):
@@ -131,12 +132,13 @@ class Replicator:
 
     def _overdue(self, missing: list[Copy], wait_s: float) -> list[Copy]:
         """Copies that have been missing for `wait_s`, or whose target never fetches them; the longest missing first."""
+        due = [c for c in missing if self._missing_for_s(c) >= wait_s or c.target in self._left_to_send]
+        return sorted(due, key=lambda c: self._missing_s[c.digest, c.target])
+
+    def _missing_for_s(self, copy: Copy) -> float:
+        """Return how long this node has seen a copy in its plans."""
         now = self._context.clock.boot_s()
-        since = self._missing_s
-        for copy in missing:
-            since.setdefault((copy.digest, copy.target), now)
-        due = [c for c in missing if c.target in self._left_to_send or now - since[c.digest, c.target] >= wait_s]
-        return sorted(due, key=lambda c: since[c.digest, c.target])
+        return now - self._missing_s.setdefault((copy.digest, copy.target), now)
 
     async def _send(self, copy: Copy) -> bool:
         """Send a file; returns whether the target has it."""

@@ -24,6 +24,7 @@ import msgspec
 from executors.jobs import textfiles
 from executors.machine.owner_hours import OwnerHours
 from statemachine.errors import UNDECODABLE
+from statemachine.schema.peers import PREEMPTED
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +103,7 @@ class PreemptionNotice:
                 self._since_s = now if self._since_s is None else self._since_s
                 if self.left_s is None and self._lasts_s is not None:
                     self.left_s = max(self._lasts_s - (now - self._since_s), 0.0)
-                return f"its provider takes this machine away: {notice}"[: 2 * MOST_CHARS]
+                return f"{PREEMPTED}: {notice}"[: 2 * MOST_CHARS]
         self._since_s = None
         return self._hours.notice(self._now()) if self._hours else ""
 

@@ -21,17 +21,21 @@ from ringrift_cluster.cli.context import (
     Reason,
     fail,
 )
-from ringrift_cluster.cli.output import many, outcome_line, span
+from ringrift_cluster.cli.output import many, outcome_line, print_text, span
 from ringrift_cluster.cli.table import Cells
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.protocol.peers import GpuView, PeerFilter
+from statemachine import last_copies
+from statemachine.last_copies import LastCopies
 from statemachine.schema.peers import Peer
 
 #: how often the jobs of a draining node are checked
 LOOK_S = 1.0
 #: jobs that still run so long after the deadline ignore it
 OVERDUE_S = 300.0
+#: monitoring gives up when no last copy was saved for this long
+STALLED_S = last_copies.COPY_MS / 1000
 
 _UNITS = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
 
@@ -69,12 +73,13 @@ def _peer_note(row: Peer) -> str:
 
 
 class DrainProgress(msgspec.Struct, frozen=True):
-    """The jobs of a draining node that ended since the last check, and how many still run."""
+    """The jobs of a draining node that ended since the last check, how many still run, and its last copies."""
 
     node: str
     ended: tuple[str, ...]
     running: int
     problem: str = ""
+    last_copies: LastCopies = LastCopies()
 
 
 def drain(
@@ -85,9 +90,13 @@ def drain(
         str, Option(help="Stop the jobs that still run after this: 90s, 10m, 2h. Left out: let them finish.")
     ] = "0",
     stop_jobs: Annotated[bool, Option("--stop-jobs", help="Stop its jobs now.")] = False,
-    monitor: Annotated[bool, Option("--monitor", help="Show its jobs end, and return when it is empty.")] = False,
+    monitor: Annotated[bool, Option("--monitor", help="Wait until its jobs end and its files are copied.")] = False,
 ) -> None:
-    """Give a node no new jobs. With --monitor exit code 0: no job is left. 1: it was put back, or jobs do not end."""
+    """Give a node no new jobs. Files of which it has the last copy are copied to other nodes.
+
+    With --monitor, exit code 0 means that no job and no last copy is left; 1, that the node was undrained, its jobs do
+    not end, or its files cannot be copied.
+    """
     # A deadline of 0 is none.
     deadline_s = 0.001 if stop_jobs else seconds(deadline)
     done = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
@@ -112,8 +121,9 @@ def watch_drain(
     monotonic_s: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Iterator[DrainProgress]:
-    """Yields the progress after each change; the last one has no jobs left or a problem."""
+    """Yields the progress after each change; the last one has a problem, or neither jobs nor last copies left."""
     began, known = monotonic_s(), None
+    known_copies, changed_s = 0, began
     while True:
         try:
             seen = client.peer(node)
@@ -121,14 +131,23 @@ def watch_drain(
             sleep(LOOK_S)  # there is no leader for a moment; the drain continues without this command
             continue
         live, problem = {job.job for job in seen.jobs}, ""
-        if live and not seen.peer.draining:
+        copies = seen.last_copies or LastCopies()
+        changed, known_copies = copies.count != known_copies, copies.count
+        if changed or live:
+            changed_s = monotonic_s()
+        busy = bool(live or copies.count)
+        if busy and not seen.peer.draining:
             problem = f"{node} was put back into placement"
         elif live and deadline_s and monotonic_s() - began > deadline_s + OVERDUE_S:
             problem = f"{many(len(live), 'job')} of {node} still running long after the deadline"
+        elif not live and copies.obstacle:
+            problem = f"the files cannot be copied: {copies.obstacle}"
+        elif copies.count and monotonic_s() - changed_s > STALLED_S:
+            problem = f"no file was copied for {STALLED_S / 60:.0f} min; see `ringrift-node artifacts status`"
         ended = () if known is None else tuple(sorted(known - live))
-        if known is None or ended or problem or not live:
-            yield DrainProgress(node, ended, len(live), problem)
-        if problem or not live:
+        if known is None or ended or changed or problem or not busy:
+            yield DrainProgress(node, ended, len(live), problem, copies)
+        if problem or not busy:
             return
         known = live
         sleep(LOOK_S)
@@ -136,11 +155,14 @@ def watch_drain(
 
 def _progress_lines(value: DrainProgress) -> Iterator[str]:
     yield from (f"{job} ended" for job in value.ended)
+    if value.last_copies.count:
+        most = last_copies.MAX_LISTED if value.problem else 3
+        yield f"{value.node} has the last copy of {last_copies.describe(value.last_copies, most)}"
     if value.problem:
         yield f"! {value.problem}"
     elif value.running:
         yield f"{many(value.running, 'job')} still on {value.node}"
-    else:
+    elif not value.last_copies.count:
         yield f"{value.node} is empty"
 
 
@@ -149,16 +171,30 @@ def undrain(call: CliCall, node_id: Node) -> None:
     call.emit(call.client.undrain(node_id), outcome_line(f"{node_id} takes work again"))
 
 
-def retire(call: CliCall, node_id: Node, reason: Reason = "") -> None:
-    """Remove a node and its token from the cluster. It must be drained or dead, and its process must have ended."""
+def retire(
+    call: CliCall,
+    node_id: Node,
+    reason: Reason = "",
+    force: Annotated[bool, Option("--force", help="Retire it even if it has the last copy of a file.")] = False,
+) -> None:
+    """Remove a node and its token from the cluster. It must be drained or dead, and its process must have ended.
+
+    A node that has the last copy of a file is refused, unless it is dead or --force is given.
+    """
+    view = call.client.peer(node_id)
+    copies = view.last_copies or LastCopies()
     try:
-        done = call.client.remove_peer(node_id, reason)
+        # Releases before 0.4.0 report no last copies, have no guard, and reject `force`.
+        done = call.client.remove_peer(node_id, reason, force=force and view.last_copies is not None)
     except Conflict as error:
-        if not call.client.peer(node_id).peer.draining:
+        if not view.peer.draining or (copies.count and not force):
             raise
         hint = f"if its process has ended, ask again when `ringrift-node peers` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
     call.emit(done, outcome_line(f"{node_id} is no node of the cluster any more"))
+    if copies.count:
+        files = last_copies.describe(copies, last_copies.MAX_LISTED)
+        print_text(f"! {node_id} had the last copy of {files}; keep its data directory to recover them", err=True)
 
 
 gpus_app = Group(help="GPUs, and which are out of placement.")

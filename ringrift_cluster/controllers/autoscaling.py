@@ -1,8 +1,9 @@
 """Autoscaling: which machines to rent for the work that waits, and which rented ones to give back.
 
 Machines are given back reluctantly: after a long time without a job, when they also miss heartbeats, one at a time, and
-never the last ones, a voter, or one that alone has files. Only what is paid for in vain ends at once: a machine from
-which no node joins, and what the budget no longer pays for. `fleet.scaling` carries the decision out.
+never the last ones or a voter. A machine with the last copy of a file is drained and ends when the file has been
+copied; if its node is silent, it is kept. Only what is paid for in vain ends at once: a machine from which no node
+joins, and what the budget no longer pays for. `fleet.scaling` carries the decision out.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.rentals import RentalCosts, awaited, spent, trials_left
-from statemachine import queries
+from ringrift_cluster.controllers.rentals import RentalCosts, awaited, is_heard, spent, trials_left
+from statemachine import last_copies, queries
 from statemachine.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
 from statemachine.renting import left_alone
+from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.state import State
@@ -222,6 +224,12 @@ def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Re
     return bool(costs.unpaid(costs.hour))
 
 
+def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
+    """Check whether the machines exceed the hourly budget, or will exceed a longer one within an hour."""
+    costs = Costs(state, policy, rented, rentals)
+    return costs.hour > policy.budget_cents or bool(costs.unpaid(costs.hour))
+
+
 def _in_vain(
     state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
 ) -> Iterator[tuple[str, str]]:
@@ -234,7 +242,7 @@ def _in_vain(
     left = [name for name, one in rented.items() if not one.ending and costs.of[name] and name not in failed]
     for name in sorted(left, key=lambda name: (len(state.index.live_jobs_of(name)), -costs.of[name], name)):
         short = costs.unpaid(sum(costs.of[one] for one in left))
-        if short and not _must_stay(state, name):
+        if short and not _must_stay(state, name, over_budget=True):
             left.remove(name)
             yield name, f"{short}, and the rest does not pay all machines for another hour"
 
@@ -261,6 +269,7 @@ def _end(
     if state.now_ms - memory.ended_at_ms < policy.down_pause_ms:
         return {}
     idle = []
+    over_budget = is_over_budget(state, policy, rented, memory.rentals)
     for name, one in rented.items():
         idle_ms = state.now_ms - memory.idle_since_ms.get(name, state.now_ms)
         peer = state.peers.get(name)
@@ -271,7 +280,8 @@ def _end(
             continue
         stays = sum(peer.status is PeerStatus.ALIVE and peer.peer != name for peer in nodes)
         # The end of one that is dead leaves no fewer nodes.
-        if not _must_stay(state, name) and (stays >= policy.min_nodes or all(peer.peer != name for peer in nodes)):
+        spare = stays >= policy.min_nodes or all(peer.peer != name for peer in nodes)
+        if spare and not _must_stay(state, name, over_budget=over_budget and one.cents > 0):
             silence = "its node was removed" if missed is None else f"missed {missed} heartbeats"
             idle.append((idle_ms, name, f"{name} had no job for {idle_ms // 60_000} min and {silence}"))
     if not idle:
@@ -280,8 +290,11 @@ def _end(
     return {name: why}
 
 
-def _must_stay(state: State, name: str) -> bool:
-    return any(voter.node == name for voter in state.voters.voters) or sole_files(state, name) > 0
+def _must_stay(state: State, name: str, *, over_budget: bool) -> bool:
+    """Check whether a machine is a voter, or holds last copies that cannot be saved because its node is silent."""
+    if any(voter.node == name for voter in state.voters.voters):
+        return True
+    return not is_heard(state, name) and bool(protected_files(state, name, over_budget=over_budget))
 
 
 def idle_since(
@@ -300,12 +313,19 @@ def idle_since(
     return {name: state.now_ms if live(name) else before.get(name, ended[name]) for name in names}
 
 
-def sole_files(state: State, node: str) -> int:
-    """How many files that the cluster wants copies of are on this node alone."""
-    if node not in state.index.held:
-        return 0
-    wanted = state.artifact_rules.wanted
-    return sum(row.holders == (node,) and wanted(row.kind) > 0 for row in state.artifacts.values())
+def protected_files(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
+    """Return the last copies that keep a machine rented. Over the budget, games do so only for one copying period."""
+    rows = last_copies.on_node(state, node) if node in state.peers else []
+    if not over_budget:
+        return rows
+    expired_ms = state.now_ms - last_copies.COPY_MS
+    rental = state.rentals.machines.get(node)
+    # The record of a machine that has just been given back is written after this pass.
+    given_back_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
+    copying = is_heard(state, node)
+    return [
+        row for row in rows if row.kind != "games" or (copying and max(given_back_ms, row.created_at_ms) > expired_ms)
+    ]
 
 
 def facts_of(

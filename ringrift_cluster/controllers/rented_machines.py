@@ -14,7 +14,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers import autoscaling
 from ringrift_cluster.controllers.rentals import is_heard
+from statemachine import costs, last_copies
 from statemachine.renting import STEM
+from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.state import State
 
@@ -126,15 +128,21 @@ def next_step(
     gone: bool,
     late_ms: int,
     hurry: bool,
+    over_budget: bool = False,
 ) -> Step | None:
-    """`there` is what the provider lists of it. `hurry`: the money runs out, so its jobs get little time to end."""
+    """Choose the next step for a machine. `there` is what the provider lists of it.
+
+    `hurry`: the money runs out, so its jobs get little time to end. Then, and when the machines are `over_budget`,
+    games that cannot be copied do not keep a machine that costs money.
+    """
     ending = machine.rented is not None and machine.rented.ending
     if call is not None and call.ended_ms is None:
         return None
     if gone and (not ending or (call is not None and call.verb == "destroy")):
         return Gone()
     if ending:
-        if reason := obstacle(state, name):
+        paid = bool(machine.rented and machine.rented.cents) or bool(costs.price_of(state, name))
+        if reason := obstacle(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
             return _drain(state, name, reason, hurry=hurry)
         if call is None or call.verb != "destroy" or _is_due(state, name, call, there, late_ms):
             return Destroy(tuple(there) or (Present(name, machine.provider_id, machine.address),))
@@ -150,17 +158,28 @@ def _is_due(state: State, name: str, call: ProviderCall, there: Sequence[Present
     return since_ms >= AGAIN_MS if call.failure else since_ms >= late_ms and (bool(there) or is_heard(state, name))
 
 
-def obstacle(state: State, node: str) -> str:
-    """Why the machine of a node must not end yet; empty when it may, as when it is silent for good."""
+def obstacle(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
+    """Say why the machine of a node must not be terminated yet; empty if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
         return f"it votes; `ringrift-node voters remove {node}` comes first"
-    if not is_heard(state, node):
+    if gone or _is_written_off(state, node):
         return ""
-    if jobs := state.index.live_jobs_of(node):
+    heard = is_heard(state, node)
+    if heard and (jobs := state.index.live_jobs_of(node)):
         return f"{len(jobs)} jobs run on it"
-    if files := autoscaling.sole_files(state, node):
-        return f"{files} files are on it alone"
-    return "" if state.peers[node].draining else "it may still get jobs"
+    if rows := autoscaling.protected_files(state, node, over_budget=over_budget):
+        return f"it has the last copy of {last_copies.describe(last_copies.summarize(state, node, rows))}"
+    return "it may still get jobs" if heard and not state.peers[node].draining else ""
+
+
+def _is_written_off(state: State, node: str) -> bool:
+    """Check whether a node was retired, or is dead and was already silent when its machine was given back.
+
+    A node that falls silent while its files are being copied may only be cut off, so its last copies still count.
+    """
+    peer, rental = state.peers.get(node), state.rentals.machines.get(node)
+    given_back_ms = (rental and rental.ending_ms) or state.now_ms
+    return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= given_back_ms)
 
 
 def _drain(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:

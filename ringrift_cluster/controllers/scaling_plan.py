@@ -73,11 +73,20 @@ def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) ->
         hidden = rented_machines.missing_since(hidden, heard, view.asked_ms)
         gone = {name for name in lost if rented_machines.is_gone(missing[name], view.calls.get(name), policy.late_ms)}
     hurry = autoscaling.is_short_of_money(state, policy, terms, known.rentals)
+    over_budget = autoscaling.is_over_budget(state, policy, terms, known.rentals)
     steps = {}
     for name, machine in rented.items():
         there, call = present.get(name, ()), view.calls.get(name)
         step = rented_machines.next_step(
-            state, name, machine, there, call, gone=name in gone, late_ms=policy.late_ms, hurry=hurry
+            state,
+            name,
+            machine,
+            there,
+            call,
+            gone=name in gone,
+            late_ms=policy.late_ms,
+            hurry=hurry,
+            over_budget=over_budget,
         )
         if step is not None:
             steps[name] = step

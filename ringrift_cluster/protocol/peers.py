@@ -7,6 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Requested, View
+from statemachine.last_copies import LastCopies
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
@@ -30,6 +31,8 @@ class PeerView(Struct, frozen=True):
     peer: Peer
     jobs: list[Job]
     why: Why | None = None
+    #: files that would be lost with this node; null from releases before 0.4.0
+    last_copies: LastCopies | None = None
 
 
 class GpuView(Struct, frozen=True):
@@ -99,9 +102,11 @@ class Undrain(Requested, frozen=True, kw_only=True):
     reason: Short = ""
 
 
-class Removal(Requested, frozen=True, kw_only=True):
+# Defaults are omitted because releases before 0.4.0 reject the field `force`.
+class Removal(Requested, frozen=True, kw_only=True, omit_defaults=True):
     node_id: Id
     reason: Short = ""
+    force: Annotated[bool, Meta(description="Remove the node even if it has the last copy of a file.")] = False
 
 
 class Taken(Struct, frozen=True):

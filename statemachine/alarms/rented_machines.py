@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from statemachine import last_copies
 from statemachine.query_results import Alarm
 from statemachine.renting import left_alone, unknown
 from statemachine.state import State
@@ -23,7 +24,8 @@ def alarms(state: State) -> Iterator[Alarm]:
         for name, one in state.rentals.machines.items()
         if one.ending_ms and not one.gone and name in machines and not state.index.live_jobs_of(name)
     ]
-    late = [(ms, name) for ms, name in late if ms >= END_MS]
+    # A machine that is kept for its files has the alert `last_copies`, and must not be ended at the provider.
+    late = [(ms, name) for ms, name in late if ms >= END_MS and not last_copies.on_node(state, name)]
     if late:
         ms, name = max(late)
         text = (

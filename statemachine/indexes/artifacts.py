@@ -29,6 +29,8 @@ class ArtifactIndexes:
         self.games: dict[str, SortedTuples[GamesEntry]] = {}
         #: what each holder has, doubted copies included: (files, bytes) by (kind, config)
         self.held: dict[str, dict[tuple[str, str], tuple[int, int]]] = {}
+        #: the digests of each holder's files, doubted copies included
+        self.digests_of: dict[str, set[str]] = {}
         #: artifacts of which a holder's copy is doubted
         self.doubted: set[str] = set()
 
@@ -62,6 +64,8 @@ class ArtifactIndexes:
 
     def _hold(self, holder: str, row: Artifact, by: int) -> None:
         """A holder got a file, or has it no longer (-1)."""
+        digests = self.digests_of.setdefault(holder, set())
+        (digests.add if by > 0 else digests.discard)(row.digest)
         groups = self.held.setdefault(holder, {})
         files, size_bytes = groups.get((row.kind, row.config), (0, 0))
         if files + by:
@@ -69,4 +73,4 @@ class ArtifactIndexes:
             return
         del groups[row.kind, row.config]
         if not groups:
-            del self.held[holder]
+            del self.held[holder], self.digests_of[holder]

@@ -24,6 +24,7 @@ from statemachine.commands.artifacts import (
     ReleaseHolder,
     RequestSync,
 )
+from statemachine.commands.peers import DrainPeer
 from tests.executors.memory import eventually
 from tests.support.stores import EAGER, Behind, Site, looked_after, site
 
@@ -488,5 +489,34 @@ def test_a_file_that_nobody_delivers_is_given_up_with_a_sentence(tmp_path: Path)
         digest = hidden.make(b"x")
         with pytest.raises(FetchFailed, match="hidden"):
             await one.fetch(digest)
+
+    run(tmp_path, go)
+
+
+# --- last copies ----------------------------------------------------------------------------------------------------
+
+
+def test_a_drained_node_behind_nat_sends_its_last_copies_past_a_full_storage_node(tmp_path: Path) -> None:
+    async def go(made: Site) -> None:
+        nodes = made.node("leaving", reachable=False), made.node("full", "storage", quota_bytes=1), made.node("worker")
+        digests = [nodes[0].make(kind.encode(), kind) for kind in ("model", "games", "checkpoint")]
+        made.rules(RULES % 0)
+        made.cluster.must(DrainPeer("leaving", True))
+        async with looked_after(*nodes):
+            await eventually(lambda: all("worker" in made.row(digest).holders for digest in digests))
+        assert all(nodes[2].blobs.path(digest) for digest in digests)
+
+    run(tmp_path, go)
+
+
+def test_a_last_copy_goes_to_another_node_when_its_target_fails(tmp_path: Path) -> None:
+    async def go(made: Site) -> None:
+        made.node("broken", "storage", reachable=False)
+        leaving, worker = made.node("leaving"), made.node("worker")
+        digest = leaving.make(b"a model", "model")
+        made.rules(RULES % 0)
+        made.cluster.must(DrainPeer("leaving", True))
+        async with looked_after(leaving, worker):
+            await eventually(lambda: "worker" in made.row(digest).holders)
 
     run(tmp_path, go)

@@ -112,7 +112,7 @@ def test_a_file_goes_into_the_store_by_a_node_with_access_that_holds_it():
     cluster.do(DrainPeer("s2", True))
     assert carried(cluster) == [(X, "s1", ""), (X, S3, "s1")]
     cluster.do(DrainPeer("s1", True))
-    assert carried(cluster) == [], "nobody with access stays"
+    assert carried(cluster) == [(X, "w", "")], "no node with access remains, so a worker saves the last copy"
 
 
 def test_a_copy_in_the_store_counts_like_one_on_a_storage_node():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 from fastapi import APIRouter
@@ -30,11 +31,13 @@ from ringrift_cluster.protocol.peers import Drain, Removal, Undrain
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.status import NotReady
 from ringrift_cluster.protocol.voters import FeatureLevel, Raise, Transfer, Transferred
+from statemachine import last_copies
 from statemachine.cluster import SUPPORTED_FEATURE_LEVEL, nodes_below_level
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.deadlines import lease_end_ms
 from statemachine.errors import Code
+from statemachine.replica import Consistency
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.state import State
@@ -123,9 +126,25 @@ async def undrain(call: CurrentCall, body: Body[Undrain]) -> Outcome:
 async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
     """Forget a node.
 
-    For nodes that are dead, or drained and silent; jobs they still hold are lost at once.
+    For nodes that are dead, or drained and silent; jobs they still hold are lost at once. A node that is not dead
+    and has the last copy of a file is refused unless `force` is set.
     """
+    if not body.force:
+        await read_state(call, partial(_protect_last_copies, node=body.node_id), View(consistency=Consistency.FRESH))
     return await commit_once(call, RemovePeer(peer=body.node_id, reason=body.reason), body.request_id)
+
+
+def _protect_last_copies(state: State, node: str) -> None:
+    """Raise Problem if removing a node would lose files that could still be copied."""
+    peer = state.peers.get(node)
+    if peer is None or peer.status is PeerStatus.DEAD or not (rows := last_copies.on_node(state, node)):
+        return
+    files = last_copies.describe(last_copies.summarize(state, node, rows), last_copies.MAX_LISTED)
+    raise Problem(
+        Code.ILLEGAL_TRANSITION,
+        f"{node} has the last copy of {files}; with the node running, `ringrift-node drain {node} --monitor` copies "
+        f"them; to give them up, stop the node and run `ringrift-node retire {node} --force`",
+    )
 
 
 @router.post("/admin/pause", dependencies=[ADMIN])

@@ -27,6 +27,7 @@ from ringrift_cluster.protocol.peers import (
 )
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
+from statemachine import last_copies
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.errors import Code
 from statemachine.schema.peers import PeerStatus
@@ -111,12 +112,13 @@ async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
 
 @router.get("/peers/{peer_id:any}", dependencies=[READ])
 def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
-    """One node, its jobs, and why it gets no more work than it has."""
+    """One node, its jobs, why it gets no more work, and the files that would be lost with it."""
     row = state.peers.get(peer_id)
     if row is None:
         raise Problem(Code.NOT_FOUND, f"no peer {peer_id!r} is known; a dead one is forgotten after its retention")
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
-    return PeerView(row, jobs, Reasons(state).of_node(row))
+    copies = last_copies.summarize(state, peer_id, last_copies.on_node(state, peer_id))
+    return PeerView(row, jobs, Reasons(state).of_node(row), copies)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))

@@ -63,9 +63,9 @@ class NodeOperations(Resource):
         return self.session.command("/admin/undrain", Undrain(node_id=node_id))
 
     @operation
-    def remove_peer(self, node_id: str, reason: str = "") -> Flow[Outcome]:
-        """Forget a node that is dead, or drained and silent."""
-        return self.session.command("/admin/peers/remove", Removal(node_id=node_id, reason=reason))
+    def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[Outcome]:
+        """Forget a node that is dead, or drained and silent; with `force`, even if it has the last copy of a file."""
+        return self.session.command("/admin/peers/remove", Removal(node_id=node_id, reason=reason, force=force))
 
     @operation
     def gpus(self, node_id: str = "") -> Flow[GpuList]:

@@ -7,16 +7,22 @@ from collections.abc import Iterable
 from typing import Any, cast
 
 import click
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.api import examples
-from ringrift_cluster.cli.nodes import OVERDUE_S, DrainProgress, seconds, watch_drain
+from ringrift_cluster.cli.nodes import OVERDUE_S, STALLED_S, DrainProgress, seconds, watch_drain
 from ringrift_cluster.client import Client, Problem, Unavailable
-from ringrift_cluster.protocol.peers import PeerView
-from statemachine.commands.peers import LeavePeer
+from ringrift_cluster.protocol.peers import PeerView, Removal
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
+from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.last_copies import LastCopies
 from statemachine.schema.jobs import Job
+from statemachine.schema.peers import PeerStatus
+from statemachine.types import PeerFacts
 from tests.support.feeding import Voter
+from tests.support.state_machine import digest_of
 
 JOB: Any = examples.answer(Job, ())
 
@@ -94,3 +100,62 @@ def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_re
     voter.run(LeavePeer("gpu-1", 1, "its machine was given back"))
     assert "no node of the cluster any more" in cli("retire", "gpu-1", "--reason", "given back")
     assert "gpu-1" not in cli("peers")
+
+
+MODEL = digest_of("champion")
+
+
+class Copying(Script):
+    """A node without jobs whose number of last copies changes from one check to the next."""
+
+    def __init__(self, counts: Iterable[int]) -> None:
+        super().__init__(())
+        self._counts = iter(counts)
+
+    def peer(self, node: str) -> PeerView:
+        return PeerView(replace(examples.PEER, draining=True), [], last_copies=LastCopies(next(self._counts)))
+
+
+def test_monitoring_waits_until_the_last_copies_are_saved() -> None:
+    seen = Copying([3, 2, 1, 0]).watched()
+    assert [(step.last_copies.count, step.problem) for step in seen] == [(3, ""), (2, ""), (1, ""), (0, "")]
+
+
+def test_monitoring_fails_when_copying_stalls() -> None:
+    script = Copying([2, 2, 2])
+    assert script.watched()[-1].problem
+    assert script.now_s > STALLED_S
+
+
+@pytest.fixture
+def stopped(cli: Any, voter: Voter) -> Voter:
+    """A cluster whose node gpu-1 has the only copy of a model, was drained, and has just fallen silent."""
+    voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
+        assert MODEL[:12] in cli(*words, code=1)
+    cli("retire", "gpu-1", "--force", code=1)
+    peers = voter.machine.state.peers
+    peers["gpu-1"] = replace(peers["gpu-1"], status=PeerStatus.SUSPECT)
+    assert MODEL[:12] in cli("retire", "gpu-1", code=1)
+    return voter
+
+
+def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: Voter) -> None:
+    cli("retire", "gpu-1", "--force")
+    assert stopped.machine.state.artifacts[MODEL].holders == ()
+
+
+def test_a_dead_node_is_retired_without_force(cli: Any, stopped: Voter) -> None:
+    stopped.run(LeavePeer("gpu-1", 1))
+    cli("retire", "gpu-1")
+    assert "gpu-1" not in stopped.machine.state.peers
+
+
+def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: Voter) -> None:
+    stopped.run(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
+    cli("retire", "gpu-1")
+    assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
+
+
+def test_an_ordinary_removal_has_no_field_that_older_nodes_reject() -> None:
+    assert "force" not in msgspec.to_builtins(Removal(node_id="a", reason="old"))

@@ -158,3 +158,16 @@ def test_a_month_that_is_paid_rents_nothing_and_gives_back_until_the_rest_is_eno
     assert found.rent == ()
     assert list(found.end) == ["r0", "r1"], "the rest pays two machines for an hour"
     assert "of 1000 cents of the last 30 days are spent" in found.because
+
+
+@pytest.mark.parametrize(("kind", "ends"), [("games", True), ("model", False)])
+@pytest.mark.parametrize("budget", [{"day_budget_cents": 1}, {"budget_cents": 1}])
+def test_games_do_not_keep_a_silent_machine_beyond_the_budget(kind, ends, budget):
+    cluster = silent(RegisterArtifact(digest_of("x"), 1, kind, "square8_2p", "r"))
+    assert not decided(cluster, idle_ms=HOUR_MS).end
+    assert ("r" in decided(cluster, replace(POLICY, **budget), idle_ms=HOUR_MS).end) == ends
+
+
+def test_a_live_machine_with_last_copies_is_given_back_so_that_they_are_copied():
+    cluster = site(0, None, rented(), node("r"), RegisterArtifact(digest_of("x"), 1, "model", "square8_2p", "r"))
+    assert "r" in decided(cluster, replace(POLICY, day_budget_cents=1)).end

@@ -19,11 +19,13 @@ from ringrift_cluster.controllers.rented_machines import (
     found_by_name,
     next_step,
 )
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
-from statemachine.commands.peers import DrainPeer
-from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
+from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
+from statemachine.last_copies import COPY_MS
+from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
-from tests.support.state_machine import Cluster, bound, given, item, node, setting
+from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
 ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
@@ -99,3 +101,68 @@ def test_a_price_that_rises_counts_from_then_on():
     cluster.after(HOUR_MS)
     assert spent(rentals, cluster.now_ms).day == 40
     assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
+
+
+FILE = digest_of("file")
+
+
+def holding(kind: str = "model") -> Cluster:
+    """A drained machine `r` that has just been given back and has the only copy of a file."""
+    rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
+    return given(
+        RaiseFeatureLevel(4),
+        node("r"),
+        node("other"),
+        setting("machine/r", ENDING),
+        setting("rentals", rentals),
+        RegisterArtifact(FILE, 1, kind, "square8_2p", "r"),
+        DrainPeer("r", True),
+    )
+
+
+@pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project", "dataset"])
+def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
+    cluster = holding(kind)
+    cluster.do(setting("artifacts", Artifacts(copies={"default": 0})))
+    assert step(cluster) is None
+    cluster.do(AddHolder(FILE, "other"))
+    assert step(cluster) == Destroy(HERE)
+
+
+@pytest.mark.parametrize(
+    "leaves", [DrainPeer("other", True), LeavePeer("other", 1), setting("machine/other", ENDING)], ids=str
+)
+def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(leaves):
+    cluster = holding()
+    cluster.do(AddHolder(FILE, "other"), leaves)
+    assert step(cluster) is None
+
+
+@pytest.mark.parametrize("budget", ["hurry", "over_budget"])
+@pytest.mark.parametrize(("kind", "destroyed"), [("games", True), ("model", False), ("checkpoint", False)])
+def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them(kind, destroyed, budget):
+    cluster = holding(kind)
+    assert step(cluster, **{budget: True}) is None
+    cluster.after(COPY_MS, beating=["r"])
+    assert step(cluster) is None
+    assert (step(cluster, **{budget: True}) == Destroy(HERE)) == destroyed
+
+
+def test_a_free_machine_keeps_its_games_whatever_the_budget():
+    cluster = holding("games")
+    free = replace(ENDING, rented=Rented("small", 0, 1, "over"))
+    cluster.do(setting("machine/r", free), setting("rentals", Rentals()))
+    assert step(cluster.after(COPY_MS, beating=["r"]), free, hurry=True) is None
+
+
+def test_a_node_that_falls_silent_while_it_is_given_back_is_kept_until_it_is_retired_or_gone():
+    cluster = holding().after(2_000, beating=["r"])
+    assert step(cluster.after(60_000)) is None
+    assert step(cluster.after(180_000)) is None
+    assert step(cluster, there=(), gone=True) == Destroy(HERE)
+    cluster.do(RemovePeer("r"))
+    assert step(cluster) == Destroy(HERE)
+
+
+def test_a_dead_machine_that_an_operator_gives_back_is_destroyed():
+    assert step(holding().after(240_000)) == Destroy(HERE)

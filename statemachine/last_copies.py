@@ -1,0 +1,115 @@
+"""Last copies: files that would be lost with a node, because no holder that remains in the cluster has them.
+
+`drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. No transition does.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from msgspec import Struct
+
+from statemachine.schema.artifacts import STORE, Artifact
+from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
+from statemachine.state import State
+
+#: time that a node gets to copy its files before an alert is raised, or games are given up to keep the budget
+COPY_MS = 600_000
+#: files that a summary lists
+MAX_LISTED = 20
+
+
+class LastCopy(Struct, frozen=True):
+    """A file that would be lost with a node."""
+
+    digest: str
+    kind: str
+    config: str
+    size_bytes: int
+
+
+class LastCopies(Struct, frozen=True):
+    """A summary of the files that would be lost with a node."""
+
+    count: int = 0
+    size_bytes: int = 0
+    #: number of files by kind
+    kinds: dict[str, int] = {}
+    #: the most valuable ones: models first, games last
+    files: tuple[LastCopy, ...] = ()
+    #: why they cannot be copied; empty if copying is possible
+    obstacle: str = ""
+
+
+def leaving_nodes(state: State) -> set[str]:
+    """Return the nodes that are draining, were given back to their provider, or have a preemption notice."""
+    ending = {name for name, machine in state.machines().items() if machine.rented and machine.rented.ending}
+    return {
+        name
+        for name, peer in state.peers.items()
+        if peer.draining or name in ending or peer.facts.not_ready.startswith(PREEMPTED)
+    }
+
+
+def remaining_nodes(state: State) -> list[Peer]:
+    """Return the live nodes that are not leaving. SSH hosts are excluded, because their gateway stores their files."""
+    leaving = leaving_nodes(state)
+    live = (peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE)
+    return [peer for peer in live if peer.role != SSH and peer.peer not in leaving]
+
+
+def remaining_holders(state: State) -> set[str]:
+    """Return the nodes and object stores whose copies protect a file."""
+    return {peer.peer for peer in remaining_nodes(state)} | {h for h in state.index.held if h.startswith(STORE)}
+
+
+def is_protected(row: Artifact, remaining: set[str]) -> bool:
+    """Check whether one of the `remaining` holders has a copy that is not in doubt."""
+    return any(holder in remaining and holder not in row.doubted for holder in row.holders)
+
+
+def on_node(state: State, node: str) -> list[Artifact]:
+    """Return the files that would be lost with a node, of every kind, in the order of their digests."""
+    digests_of, doubted = state.index.digests_of, state.index.doubted
+    if node not in digests_of:
+        return []
+    others = remaining_holders(state) - {node}
+    exposed = digests_of[node] - doubted
+    # The largest holder comes first, so that the other differences run on a small set.
+    for holder in sorted(others & digests_of.keys(), key=lambda name: -len(digests_of[name])):
+        exposed = exposed - digests_of[holder]
+    exposed.update(d for d in sorted(digests_of[node] & doubted) if not is_protected(state.artifacts[d], others))
+    return [state.artifacts[digest] for digest in sorted(exposed)]
+
+
+def urgency(kind: str) -> int:
+    """Rank a kind of file by how soon it should be saved; lowest first."""
+    return {"model": 0, "games": 2}.get(kind, 1)
+
+
+def summarize(state: State, node: str, rows: Sequence[Artifact]) -> LastCopies:
+    """Summarize the last copies that `on_node` found."""
+    if not rows:
+        return LastCopies()
+    obstacle = ""
+    if state.peers[node].status is PeerStatus.DEAD:
+        obstacle = f"{node} is dead"
+    elif all(peer.peer == node or peer.facts.not_ready for peer in remaining_nodes(state)):
+        obstacle = "no other live node is ready to store files"
+    kinds = Counter(row.kind for row in rows)
+    listed = [row for kind in sorted(kinds, key=urgency) for row in rows if row.kind == kind][:MAX_LISTED]
+    return LastCopies(
+        count=len(rows),
+        size_bytes=sum(row.size_bytes for row in rows),
+        kinds={kind: kinds[kind] for kind in sorted(kinds, key=urgency)},
+        files=tuple(LastCopy(row.digest, row.kind, row.config, row.size_bytes) for row in listed),
+        obstacle=obstacle,
+    )
+
+
+def describe(copies: LastCopies, most: int = 3) -> str:
+    """Name up to `most` of the files for a message, as in `2 files (model 1f0c9a7be2d4 of hex8_2p, ...)`."""
+    names = [f"{f.kind} {f.digest[:12]}{f' of {f.config}' if f.config else ''}" for f in copies.files[:most]]
+    rest = f" and {copies.count - len(names)} more" if copies.count > len(names) else ""
+    return f"{copies.count} {'file' if copies.count == 1 else 'files'} ({', '.join(names)}{rest})"
