@@ -29,6 +29,7 @@ from typing import Any
 import httpx
 from msgspec.structs import replace
 
+from executors.agent.clones import check_data_directory
 from executors.agent.context import AgentContext, AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, Heartbeat, SendHeartbeat
 from executors.agent.job_runners import JobRunners
@@ -197,6 +198,9 @@ class Agent:
                 await self.context.on_disk(self.context.projects.find)
             self.heartbeat.facts = replace(facts, not_ready=facts.not_ready or self.options.notice.refusal())
             self.heartbeat.incarnation = self.context.state_db.next_incarnation(self._clock.wall_ms())
+            await _first(check_data_directory(self.context), self._halt.wait())
+            if self._halt.is_set():
+                return
             await self.runners.adopt()
             self._adopted.set()
             await _first(self._serve(), self._halt.wait())

@@ -4,6 +4,7 @@ current          the list of them; a new one is added there
 learning         configs that do not learn
 failing          items and tests that fail again and again
 deviations       nodes whose results do not fit those of others
+copies           last copies on leaving nodes, and under-replicated models
 rented_machines  machines that nobody knows, do not end, or get no node
 
 Those about work that waits are in `ringrift_cluster/controllers/late_work.py`, warnings of what the figures of the last

@@ -1,0 +1,72 @@
+"""A clone never takes the name of its running original; a rebooted or moved node gets its name back."""
+
+from __future__ import annotations
+
+import dataclasses
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from executors.agent.clones import AgentRefused
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import JoinPeer
+from statemachine.replica import Consistency, NoLeader, Read
+from statemachine.schema.jobs import Actual
+from statemachine.state import State
+from statemachine.types import PeerFacts
+from tests.executors.agents import OPTIONS, QUICK, WAIT, Node, node
+from tests.executors.memory import MemoryCluster, eventually
+
+LEVEL_4 = dataclasses.replace(OPTIONS, feature_level=4)
+
+
+@pytest.mark.parametrize("boot_id", ["", "another machine"], ids=["same host", "other host"])
+async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path: Path, boot_id: str) -> None:
+    async with node(tmp_path / "original", options=LEVEL_4) as original:
+        original.cluster.must(RaiseFeatureLevel(4))
+        job = await original.runs(WAIT)
+        await eventually(lambda: original.cluster.state.jobs[job.job].actual is Actual.RUNNING)
+        incarnation = original.agent.status().incarnation
+        shutil.copytree(tmp_path / "original", tmp_path / "clone", ignore=shutil.ignore_patterns("jobs"))
+        if boot_id:
+            # A disk image preserves the inode, so only the state machine can tell.
+            (tmp_path / "clone" / "location").unlink()
+        with pytest.raises(AgentRefused, match="--node-id"):
+            await Node(original.cluster, tmp_path / "clone", boot_id=boot_id, options=LEVEL_4).task
+        assert original.cluster.state.peers["n1"].incarnation == incarnation
+        assert original.cluster.state.jobs[job.job].actual is Actual.RUNNING
+        assert not original.task.done()
+
+
+class Failover(MemoryCluster):
+    """A cluster whose first linearizable read finds no leader, and whose clock advances with each later one."""
+
+    reads = 0
+
+    async def read(self, query: Callable[[State], Any], **options: Any) -> Read[Any]:
+        if options.get("consistency") is Consistency.LINEARIZABLE:
+            self.reads += 1
+            if self.reads == 1:
+                raise NoLeader("an election is running")
+            self._began -= 1.0
+            self.apply()
+        return await super().read(query)
+
+
+@pytest.mark.parametrize("address", ["http://n1:1", "http://elsewhere:1"])
+@pytest.mark.parametrize("role", ["voter", "follower"])
+async def test_a_rebooted_node_joins_once_its_old_process_is_silent(
+    tmp_path: Path, role: str, address: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("executors.agent.clones.POLL_S", 0.0)
+    cluster = Failover()
+    cluster.setting("timing", replace(QUICK, suspect_after_ms=5_000))
+    cluster.must(RaiseFeatureLevel(4), JoinPeer("n1", 1, "before the reboot", role, address, PeerFacts()))
+    rebooted = Node(cluster, tmp_path, role=role, options=LEVEL_4)
+    await rebooted.joined()
+    assert cluster.state.peers["n1"].incarnation == rebooted.agent.status().incarnation > 1
+    await rebooted.agent.stop()
