@@ -76,9 +76,9 @@ def on_node(state: State, node: str) -> list[Artifact]:
         return []
     others = remaining_holders(state) - {node}
     exposed = digests_of[node] - doubted
-    # The largest holder comes first, so that the other differences run on a small set.
-    for holder in sorted(others & digests_of.keys(), key=lambda name: -len(digests_of[name])):
-        exposed = exposed - digests_of[holder]
+    for holder in sorted(others & digests_of.keys()):
+        # An intersection costs only as much as its smaller set.
+        exposed -= exposed & digests_of[holder]
     exposed.update(d for d in sorted(digests_of[node] & doubted) if not is_protected(state.artifacts[d], others))
     return [state.artifacts[digest] for digest in sorted(exposed)]
 

@@ -65,19 +65,27 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)
     wanted = min(artifact_copies.wanted_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
-    short = []
-    for (kind, _), shelf in state.index.artifacts.items():
-        for _, digest in shelf if kind == "model" and wanted else ():
-            row = state.artifacts[digest]
-            count = len((reachable.difference(row.doubted) if row.doubted else reachable).intersection(row.holders))
-            if count < wanted and row.holders and row.created_at_ms <= settled_ms:
-                short.append((state.index.champions.get(row.config) != digest, count, digest))
+    candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, wanted)))
+    short = [row for row in candidates if row.holders and row.created_at_ms <= settled_ms]
     if short:
-        _, count, digest = min(short)
-        row = state.artifacts[digest]
+        row = next((row for row in short if state.index.champions.get(row.config) == row.digest), short[0])
+        digest, count = row.digest, sum(holder in reachable and holder not in row.doubted for holder in row.holders)
         headline = (
             f"{len(short)} {'model is' if len(short) == 1 else 'models are'} under-replicated, first {digest[:12]} of "
             f"{row.config} with {count} of {wanted} copies on storage nodes (holders: {', '.join(row.holders)})"
         )
         advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
         yield Alarm.of("under_replicated_models", len(short), headline, advice)
+
+
+def _models_below(state: State, holders: set[str], wanted: int) -> set[str]:
+    """Return the model files with fewer than `wanted` good copies on `holders`, without a Python loop over them."""
+    index = state.index
+    # at_least[n] holds the models with n or more copies on the holders seen so far.
+    at_least = [state.models.keys() & state.artifacts.keys(), *(set[str]() for _ in range(wanted))]
+    for holder in sorted(holders & index.digests_of.keys()):
+        held = index.digests_of[holder] & at_least[0]
+        held -= {digest for digest in sorted(held & index.doubted) if holder in state.artifacts[digest].doubted}
+        for count in range(wanted, 0, -1):
+            at_least[count] |= at_least[count - 1] & held
+    return at_least[0] - at_least[wanted]

@@ -177,6 +177,9 @@ def _operate(state: State, rng: random.Random) -> Iterator[Command]:
     name = rng.choice(PEERS)
     row = state.peers.get(name)
     silent = [peer for peer in PEERS[3:] if peer in state.peers and state.peers[peer].status != "alive"]
+    if state.cluster.feature_level >= 4 and row is not None and name in PEERS[3:] and rng.random() < 0.2:
+        yield from (LeavePeer(name, row.incarnation), RemovePeer(name))
+        return
     yield rng.choice(
         (
             DrainPeer(name, rng.random() < 0.4, "test", rng.choice((0, 5_000))),
