@@ -419,6 +419,7 @@ class Agent:
             )
             told = replace(facts, not_ready=refusal or self.self_check.refusal or self._start_limits.view_problem())
             if (state := self._replica.live_state()) is not None:
+                self.context.programs.retry_fetches(state)
                 await self.context.on_disk(self.context.programs.look, state.templates())
             self.heartbeat.tell(told, self._programs())
             held = [(a.job.work, a.folder.path) for a in self.runners.values()]
