@@ -110,7 +110,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
         {"model": DIGEST, "previous": CHAMPION},
     ),
     (
-        removals.Removal(files=(DIGEST,), kind="games", config="hex8_2p", reason="it is truncated"),
+        removals.FileRemoval(files=(DIGEST,), kind="games", config="hex8_2p", reason="it is truncated"),
         {"removed": [DIGEST], "cancelled": []},
     ),
     (models.Keeping(model=DIGEST, config="hex8_2p"), True),

@@ -10,7 +10,7 @@ from ringrift_cluster.protocol.base import Requested
 from statemachine.types import Short
 
 
-class Removal(Requested, frozen=True, kw_only=True):
+class FileRemoval(Requested, frozen=True, kw_only=True):
     """Files to remove. Either all of them are removed, or none."""
 
     #: each is a sha256, at least its first 8 digits, or the name under which games were added

@@ -12,7 +12,7 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.removals import Removal
+from ringrift_cluster.protocol.removals import FileRemoval
 from statemachine.commands.artifacts import RemoveArtifacts
 from statemachine.errors import Code
 from statemachine.replica import Consistency
@@ -26,7 +26,7 @@ MIN_DIGITS = 8
 
 
 @router.post("/artifacts/remove", dependencies=[ADMIN])
-async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
+async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
     """Remove files from the cluster; their holders then delete them.
 
     Trainings of the loop that read one of the files are cancelled and queued again without it. The request is refused
@@ -38,11 +38,11 @@ async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
     return await commit_once(call, command, body.request_id)
 
 
-def _candidates(state: State, body: Removal) -> list[Artifact]:
+def _candidates(state: State, body: FileRemoval) -> list[Artifact]:
     return [row for row in state.artifacts.values() if body.kind in ("", row.kind) and body.config in ("", row.config)]
 
 
-def _digests(rows: list[Artifact], body: Removal) -> tuple[str, ...]:
+def _digests(rows: list[Artifact], body: FileRemoval) -> tuple[str, ...]:
     """Resolve each name in the request to exactly one file."""
     known = sorted(row.digest for row in rows)
     imported: dict[str, list[str]] = {}

@@ -5,17 +5,17 @@ from __future__ import annotations
 from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.base import Outcome
-from ringrift_cluster.protocol.removals import Removal
+from ringrift_cluster.protocol.removals import FileRemoval
 
 
 class RemovalOperations(Resource):
     @operation
     def remove_artifacts(self, *files: str, reason: str = "") -> Flow[Outcome]:
         """Remove files, each given by at least 8 digits of its digest. Either all are removed, or none."""
-        return self.session.command("/artifacts/remove", Removal(files=files, reason=reason))
+        return self.session.command("/artifacts/remove", FileRemoval(files=files, reason=reason))
 
     @operation
     def remove_games(self, config: str, *files: str, reason: str = "") -> Flow[Outcome]:
         """Remove games files of a config, each given by digest or by the name under which it was added."""
-        removal = Removal(files=files, kind="games", config=config, reason=reason)
+        removal = FileRemoval(files=files, kind="games", config=config, reason=reason)
         return self.session.command("/artifacts/remove", removal)
