@@ -75,6 +75,8 @@ class StorageStatus(Struct, frozen=True):
     #: copies that this node was to make at its last look and has not
     waiting: int = 0
     last_error: str = ""
+    #: the number of kept files of other clusters, by holder: this node, and the bucket that it audits
+    orphans: dict[str, int] = {}
 
 
 class Curve(Struct, frozen=True):

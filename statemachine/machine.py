@@ -20,6 +20,7 @@ from statemachine import (
     cluster,
     jobs,
     models,
+    orphans,
     peers,
     populations,
     removals,
@@ -64,6 +65,7 @@ from statemachine.commands.models import (
     ReproduceModel,
     RollbackModel,
 )
+from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import (
     DrainGpu,
     DrainPeer,
@@ -118,6 +120,8 @@ HANDLERS: dict[type[Struct], Handler] = {
     RequestSync: artifacts.request_sync,
     RegisterArtifact: artifacts.register,
     AddGames: artifacts.add_games,
+    ReportOrphans: orphans.report,
+    RegisterOrphan: orphans.register,
     ForgetArtifact: artifacts.forget,
     RemoveArtifacts: removals.remove,
     RecordMatch: models.record_match,

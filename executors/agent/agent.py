@@ -53,6 +53,7 @@ from executors.machine.host import Clock
 from executors.machine.idle_gpus import IdleGpus
 from executors.storage.fetch import ObjectStore, Transfers
 from executors.storage.limits import RateLimiter
+from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
 from statemachine.replica import Replica, ReplicaError
 
@@ -138,6 +139,9 @@ class Agent:
         disk, starts = ThreadPoolExecutor(4, "agent-disk"), ThreadPoolExecutor(2, "agent-starts")
         state_db = StateDb(data_dir / "ledger.sqlite")
         if cluster_id:
+            if not store_peer:
+                # `belong_to` overwrites the only record of which cluster an earlier release stored its files for.
+                StoreOwnership(blobs).inherit(state_db.cluster_id, cluster_id)
             state_db.belong_to(cluster_id)
         (data_dir / "jobs").mkdir(parents=True, exist_ok=True)
         self.context = AgentContext(
@@ -182,7 +186,7 @@ class Agent:
         self.self_check = SelfCheck(self.context)
         self.runners = JobRunners(self.context, self.node, self._start_limits, self._halt)
         self.heartbeat = Heartbeat(self.context, address, role, self.runners.renewable, send_heartbeat)
-        self.storage: StorageService | GatewayStorage = StorageService(self.context)
+        self.storage: StorageService | GatewayStorage = StorageService(self.context, cluster_id=cluster_id)
         if store_peer:
             self.storage = GatewayStorage(self.context, store_peer)
             self.context.made = self.storage.made

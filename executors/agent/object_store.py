@@ -1,7 +1,8 @@
 """An S3-compatible bucket as one more holder of files. The only module that uses obstore.
 
-    PREFIX/ringrift-cluster     the id of the cluster that the prefix belongs to
-    PREFIX/ab/abcdef...         a complete file, named by its sha256
+    PREFIX/ringrift-cluster                 the ID of the cluster that owns the prefix, perhaps followed by INHERITED
+    PREFIX/ab/abcdef...                     a complete file, named by its sha256
+    PREFIX/metadata/CLUSTER/abcdef....json  the file's metadata in a cluster that stored or listed it
 
 Credentials come from the environment (AWS_ACCESS_KEY_ID and so on, or the role of the machine) or from a file like
 ~/.aws/credentials. They never appear in an error or a log.
@@ -15,28 +16,27 @@ import io
 import logging
 import os
 import re
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from executors.agent.cluster_files import ClusterFiles
 from executors.agent.context import AgentContext
-from executors.agent.stored_files import FileRows, Inventory, Scrubber, file_rows
-from executors.backoff import Backoff
+from executors.agent.stored_files import Scrubber
 from executors.jobs import textfiles
+from executors.storage import metadata
+from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import trouble_with
 from executors.storage.download import Rest, SourceFailed
 from executors.storage.fetch import NotStored, ObjectStore
-from executors.storage.limits import PeerBackoff
+from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError
-from statemachine import queries
 from statemachine.artifact_copies import Copy
-from statemachine.commands.artifacts import AddHolder, DropHolder
-from statemachine.replica import ReplicaError
+from statemachine.commands.artifacts import AddHolder
 from statemachine.schema.artifacts import STORE
-from statemachine.state import State
 
 if TYPE_CHECKING:
     from obstore import GetOptions
@@ -69,10 +69,12 @@ _URL = re.compile(r"(?:s3://)?([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[A-Za-z0-9.
 _NOT_IMPLEMENTED = re.compile(r"\b501 Not Implemented\b|<Code>NotImplemented</Code>")
 _QUOTED = re.compile(r"""[“”„"].*[“”"]|[‘’'].*[‘’']""")  # noqa: RUF001
 _KEYS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token", "region")
-#: objects that the log does not know are deleted at this age
-UNKNOWN_OBJECT_AGE_S = 86_400.0
-#: between two tries of an audit that fails
-AUDIT_BACKOFF = Backoff(first_s=60.0, most_s=3600.0)
+_METADATA_KEY = re.compile(r"metadata/([^/]+)/([0-9a-f]{64})\.json")
+_FILE_KEY = re.compile(r"([0-9a-f]{2})/(\1[0-9a-f]{62})")
+#: Follows the owner's ID while the prefix has files of another cluster. Earlier releases would delete those files;
+#: they read this as a different ID and refuse the prefix.
+INHERITED = " inherited"
+PERMISSIONS = "s3:ListBucket, s3:GetObject, s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload"
 
 
 class StoreError(SourceFailed):
@@ -150,7 +152,8 @@ class S3ObjectStore:
         """Raises StoreMisconfigured."""
         self.name = bucket.name
         self._cluster_id = cluster_id
-        self._ours = False
+        #: the cluster that owned the prefix when that was last read
+        self._owner: str | None = None
         self._store = _connect(bucket, {"read_timeout": SILENCE, "timeout": NO_LIMIT}, RETRY)
         # A read timeout would count from the beginning of an upload to its answer.
         self._uploads = _connect(bucket, {"timeout": PART_TIME}, PART_RETRY)
@@ -158,7 +161,9 @@ class S3ObjectStore:
     @asynccontextmanager
     async def open(self, digest: str, have: int) -> AsyncIterator[Rest]:
         """The file without its first `have` bytes, as a `Source` gives it. Raises NotStored."""
-        await self._claim()
+        if self._owner is None:
+            # Any cluster may read. This tells a missing bucket from a missing file.
+            await self._read_owner()
         import obstore
         from obstore.exceptions import NotFoundError
 
@@ -196,55 +201,106 @@ class S3ObjectStore:
                 await asyncio.wait([upload], timeout=TAKE_BACK_S)
                 raise
 
-    async def listed(self) -> AsyncIterator[tuple[str, float]]:
-        """(digest, age in seconds) of every file in the store."""
-        # What is not known here is deleted: the prefix must still be this cluster's.
-        self._ours = False
+    async def put_metadata(self, record: ArtifactMetadata) -> None:
+        """Store the metadata of a file, which makes the file this cluster's."""
+        assert record.artifact is not None
         await self._claim()
+        await self._write(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
+
+    async def contents(self) -> BucketContents:
+        """List all files and their metadata objects, whichever cluster owns the prefix."""
         import obstore
 
+        owner = await self._read_owner()
+        contents = BucketContents(self._cluster_id, owner.removesuffix(INHERITED), owner.endswith(INHERITED))
         now = datetime.now(UTC)
         with self._as_store_errors():
             async for page in obstore.list(self._store):
-                for one in page:
-                    digest = one["path"].rpartition("/")[2]
-                    if one["path"] == _key(digest):
-                        yield digest, (now - one["last_modified"]).total_seconds()
+                for row in page:
+                    modified = row["last_modified"]
+                    entry = BucketObject(
+                        row["size"], int(modified.timestamp() * 1000), (now - modified).total_seconds()
+                    )
+                    if match := _FILE_KEY.fullmatch(row["path"]):
+                        contents.files[match[2]] = entry
+                    elif match := _METADATA_KEY.fullmatch(row["path"]):
+                        contents.metadata.setdefault(match[2], {})[match[1]] = entry
+        return contents
 
-    async def delete(self, digest: str) -> None:
+    async def describe(self, contents: BucketContents, digest: str) -> Orphan:
+        """Read the latest metadata of a file in `contents`, or detect its format if it has none."""
+        file, versions = contents.files[digest], contents.metadata.get(digest)
+        record, head = ArtifactMetadata(""), b""
+        if versions:
+            cluster_id = max(versions, key=lambda name: versions[name].modified_ms)
+            record = metadata.decode(await self._read(_metadata_key(cluster_id, digest)) or b"")
+        if record.artifact is None and file.size_bytes:
+            head = await self._read(_key(digest), {"range": (0, min(file.size_bytes, metadata.HEAD_BYTES))}) or b""
+        return Orphan(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
+
+    async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
+        """Delete a file, and then the metadata that these clusters stored for it."""
         await self._claim()
         import obstore
         from obstore.exceptions import NotFoundError
 
-        with self._as_store_errors():
-            try:
-                await obstore.delete_async(self._store, _key(digest))
-            except (FileNotFoundError, NotFoundError):
-                return
+        for key in (_key(digest), *(_metadata_key(cluster_id, digest) for cluster_id in clusters)):
+            with self._as_store_errors(), suppress(FileNotFoundError, NotFoundError):
+                await obstore.delete_async(self._store, key)
+
+    async def check_owner(self) -> None:
+        """Read the owner again, and raise StoreMisconfigured if it is another cluster."""
+        self._owner = None
+        await self._claim()
+
+    async def take_over(self) -> None:
+        """Make this cluster the owner of the prefix, but not of the files in it."""
+        if (await self._read_owner()).removesuffix(INHERITED) != self._cluster_id:
+            await self._write(OWNER_OBJECT, f"{self._cluster_id}{INHERITED}".encode())
+            await self.check_owner()
+
+    async def finish_takeover(self) -> None:
+        """Record that no file of another cluster remains."""
+        await self.check_owner()
+        await self._write(OWNER_OBJECT, self._cluster_id.encode())
 
     async def _claim(self) -> None:
-        """Check that the prefix belongs to this cluster: two clusters in one would delete each other's files."""
-        if self._ours:
+        """Check that this cluster owns the prefix: two clusters that list the same file must not both delete it."""
+        if self._owner == self._cluster_id:
             return
+        owner = (await self._read_owner()).removesuffix(INHERITED)
+        if owner != self._cluster_id:
+            raise StoreMisconfigured(
+                f"{self.name} belongs to cluster {owner[:64]!r}, this is {self._cluster_id!r}, so it is read-only; if "
+                "that cluster is gone, run `ringrift-node artifacts claim-bucket`, which keeps its files; otherwise "
+                "give this cluster its own prefix"
+            )
+
+    async def _read_owner(self) -> str:
+        """Return the text of the owner object, and create the object if it is missing."""
+        content = await self._read(OWNER_OBJECT)
+        if content is None:
+            with self._as_store_errors():
+                await self._sign()
+            content = await self._read(OWNER_OBJECT) or b""
+        text = content.decode("utf-8", "replace")
+        self._owner = text.removesuffix(INHERITED)
+        return text
+
+    async def _read(self, key: str, options: GetOptions | None = None) -> bytes | None:
+        """Return the content of a small object, or None if it does not exist."""
         import obstore
         from obstore.exceptions import NotFoundError
 
-        async def owned_by() -> bytes:
-            return bytes(await (await obstore.get_async(self._store, OWNER_OBJECT)).bytes_async())
+        with self._as_store_errors(), suppress(FileNotFoundError, NotFoundError):
+            return bytes(await (await obstore.get_async(self._store, key, options=options)).bytes_async())
+        return None
+
+    async def _write(self, key: str, content: bytes) -> None:
+        import obstore
 
         with self._as_store_errors():
-            try:
-                found = await owned_by()
-            except (FileNotFoundError, NotFoundError):
-                await self._sign()
-                found = await owned_by()
-        owner = found.decode("utf-8", "replace")
-        if owner != self._cluster_id:
-            raise StoreMisconfigured(
-                f"{self.name} belongs to cluster {owner[:64]!r}, this is {self._cluster_id!r}; give this cluster a "
-                f"prefix of its own, or delete the object {OWNER_OBJECT} there if the other one is gone"
-            )
-        self._ours = True
+            await obstore.put_async(self._store, key, content, use_multipart=False)
 
     async def _sign(self) -> None:
         """Write the cluster's id into a prefix that has none, unless another cluster is quicker."""
@@ -252,6 +308,11 @@ class S3ObjectStore:
         from obstore.exceptions import AlreadyExistsError, GenericError
 
         mark = self._cluster_id.encode()
+        async for page in obstore.list(self._store):
+            if any(_FILE_KEY.fullmatch(row["path"]) for row in page):
+                # The owner object was deleted, so it is unknown which cluster stored these files.
+                mark += INHERITED.encode()
+                break
         try:
             await obstore.put_async(self._store, OWNER_OBJECT, mark, mode="create", use_multipart=False)
         except AlreadyExistsError:
@@ -270,6 +331,11 @@ class S3ObjectStore:
         try:
             yield
         except (PermissionDeniedError, UnauthenticatedError) as error:
+            if "AccessDenied" in str(error):
+                raise StoreError(
+                    f"{self.name} denies access (403); the credentials need {PERMISSIONS}. Without s3:ListBucket, "
+                    f"S3 also responds 403 for a missing object, such as {OWNER_OBJECT} in a new prefix"
+                ) from None
             text = f"{self.name} refuses this node's credentials ({type(error).__name__})"
             raise StoreError(f"{text}; see AWS_ACCESS_KEY_ID or object_store_credentials_file") from None
         except (BaseError, FileNotFoundError) as error:
@@ -278,6 +344,10 @@ class S3ObjectStore:
 
 def _key(digest: str) -> str:
     return f"{digest[:2]}/{digest}"
+
+
+def _metadata_key(cluster_id: str, digest: str) -> str:
+    return f"metadata/{cluster_id}/{digest}.json"
 
 
 def _plain(text: str) -> str:
@@ -329,33 +399,25 @@ def _provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
 
 
 class ObjectStoreSync:
-    """What a node with access to an object store does for the cluster. Belongs to one event loop.
-
-    put      upload files that the replication plan assigns to the store through this node
-    audit    on one node, from time to time: compare the store with the log
-    """
+    """Uploads the files that the replication plan assigns to the object store through this node."""
 
     def __init__(
         self,
         context: AgentContext,
         object_store: ObjectStore,
-        inventory: Inventory,
+        cluster: ClusterFiles,
         scrubber: Scrubber,
         fail: Callable[[str], None],
     ) -> None:
         """`fail` takes the text of an error."""
         self._context = context
         self._object_store = object_store
-        self._inventory = inventory
+        self._cluster = cluster
         self._scrubber = scrubber
         self._fail = fail
         self._transfers = context.transfers
         #: files that this node has uploaded
         self.stored = 0
-        #: why the last audit failed; empty when it succeeded
-        self.trouble = ""
-        self._audited_s = float("-inf")
-        self._audits = PeerBackoff(context.clock.boot_s, backoff=AUDIT_BACKOFF)
 
     def takes(self, store: str) -> bool:
         """Whether this node has access to the store, and the store answered lately."""
@@ -371,6 +433,9 @@ class ObjectStoreSync:
                     await self._scrubber.replace_bad_copy(copy.digest)
                     return False
                 await self._transfers.limiter.take(copy.size_bytes)
+                # The metadata comes first, so that the bucket never has a file of unknown origin.
+                for record in (await self._cluster.metadata([copy.digest])).values():
+                    await object_store.put_metadata(record)
                 await object_store.put(copy.digest, path)
             except FileNotFoundError:
                 return False  # evicted meanwhile
@@ -383,51 +448,3 @@ class ObjectStoreSync:
         await self._context.propose([AddHolder(copy.digest, object_store.name)])
         self.stored += 1
         return True
-
-    async def audit(self, every_s: float, *, asked: bool) -> None:
-        """Compare the store with the log, `every_s` after the last time, or sooner when that failed.
-
-        When an operator `asked` for it, a failed audit is repeated at once.
-        """
-        store, now = self._object_store.name, self._context.clock.boot_s()
-        if asked:
-            self._audits.clear()
-        if now - self._audited_s < every_s or self._audits.wait_s(store):
-            return
-        try:
-            await self._audit()
-        except (BlobError, ReplicaError, OSError) as error:
-            self._audits.failed(store)
-            self.trouble = f"{store} could not be compared with the log and is tried again within the hour: {error}"
-            log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", store, self._audits.wait_s(store), error)
-            return
-        self._audits.answered(store)
-        self._audited_s, self.trouble = now, ""
-
-    async def _audit(self) -> None:
-        """Runs on the first of the nodes with access only. Raises BlobError, ReplicaError and OSError."""
-        object_store, store = self._object_store, self._object_store.name
-
-        def ask(state: State) -> tuple[bool, FileRows]:
-            near = [p for p in queries.nodes_with_store(state, store) if not p.draining]
-            return bool(near) and near[0].peer == self._context.peer, file_rows(state, store)
-
-        # The state is read before the store: a file is uploaded before it is reported.
-        (elected, rows) = await self._context.read(ask)
-        if not elected:
-            return
-        there: set[str] = set()
-        old: list[str] = []
-        async for digest, age_s in object_store.listed():
-            there.add(digest)
-            if digest not in rows.known and age_s >= UNKNOWN_OBJECT_AGE_S:
-                old.append(digest)
-        # Missing files are reported first, since others count on them and a delete may fail.
-        missing = sorted(rows.held - there)
-        await self._context.propose_all([DropHolder(digest, store) for digest in missing])
-        old = await self._inventory.unknown(old, store)
-        for digest in old:
-            await object_store.delete(digest)
-        log.info(
-            "event=store_listed store=%s files=%d deleted=%d missing=%d", store, len(there), len(old), len(missing)
-        )

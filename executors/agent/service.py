@@ -3,7 +3,9 @@
 report       files that arrived and holders that sent wrong bytes, at once
 inventory    compare the directory with the log, and keep it within its quota
 replicator   make the copies that the plan assigns to this node
-store_sync   with access to an object store: upload files, and compare it with the log from time to time
+store_sync   with access to an object store: upload files
+audit        compare the object store with the log from time to time
+orphans      report the files of other clusters that are kept
 scrubber     read every file again, slowly
 """
 
@@ -17,8 +19,11 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import partial
 
+from executors.agent.bucket_audit import BucketAudit
+from executors.agent.cluster_files import ClusterFiles
 from executors.agent.context import BATCH, AgentContext
 from executors.agent.object_store import ObjectStoreSync
+from executors.agent.orphans import NodeOrphans
 from executors.agent.replicate import Replicator
 from executors.agent.stored_files import Inventory, Scrubber
 from executors.storage.disk_errors import trouble_with
@@ -47,15 +52,21 @@ def _orders(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
 class StorageService:
     """Belongs to the event loop that calls `run`."""
 
-    def __init__(self, context: AgentContext, rng: random.Random | None = None) -> None:
+    def __init__(self, context: AgentContext, rng: random.Random | None = None, cluster_id: str = "") -> None:
+        """`cluster_id` defaults to the current cluster of the replica."""
         self._context = context
         self._transfers = context.transfers
-        self.inventory = Inventory(context, self._fail, self.check_now)
+        self._cluster = cluster = ClusterFiles(context, cluster_id)
+        self.inventory = Inventory(context, cluster, self._fail, self.check_now)
         self.scrubber = Scrubber(context, rng or random.Random())
         object_store = context.transfers.object_store
         self.store_sync = (
-            ObjectStoreSync(context, object_store, self.inventory, self.scrubber, self._fail) if object_store else None
+            ObjectStoreSync(context, object_store, cluster, self.scrubber, self._fail) if object_store else None
         )
+        self.audit = BucketAudit(context, object_store, cluster) if object_store else None
+        self.orphans = NodeOrphans(context, cluster, self.inventory, self.audit)
+        #: by config, as of the last check
+        self._champions: dict[str, str] = {}
         self.replicator = Replicator(context, self.inventory, self.store_sync, self._fail)
         self._check_requested = asyncio.Event()
         #: make missing copies at once: this machine may be about to stop
@@ -88,7 +99,8 @@ class StorageService:
             fetched_bytes=transfers.fetched_bytes,
             fetching=tuple(Fetching(d, f.size_bytes, f.arrived_bytes) for d, f in sorted(transfers.under_way.items())),
             waiting=self.replicator.waiting,
-            last_error=self._last_error or (self.store_sync.trouble if self.store_sync else ""),
+            last_error=self._last_error or (self.audit.trouble if self.audit else ""),
+            orphans=self.orphans.counts,
         )
 
     def bring(self, digest: str) -> None:
@@ -194,18 +206,37 @@ class StorageService:
             self.replicator.restart()
         if asked or now - self._listed_s >= rules.manifest_age_ms / 1000:
             self._listed_s = now
-            await self.inventory.reconcile()
+            try:
+                await self.inventory.reconcile()
+            except ReplicaError:
+                self._listed_s = float("-inf")  # retried at the next check, since orphans wait for it
+                raise
+        await self._update_ownership()
         await self.inventory.evict()
-        if asked or self.replicator.skip or now - self._planned_s >= rules.collect_ms / 1000:
+        is_audit_requested = self.audit is not None and self.audit.is_requested
+        if asked or is_audit_requested or self.replicator.skip or now - self._planned_s >= rules.collect_ms / 1000:
             self._planned_s = now
             self._failed = False
             await self.replicator.plan(rules, at_once=asked)
             while asked and self.replicator.skip:
                 # The newest files come last in the plan, and a machine that is about to stop has no second chance.
                 await self.replicator.plan(rules, at_once=True)
-            if self.store_sync is not None:
-                await self.store_sync.audit(rules.store_audit_ms / 1000, asked=asked)
+            if self.audit is not None:
+                await self.audit.run_if_due(rules.store_audit_ms / 1000, asked=asked)
             if not self._failed:
                 self._last_error = ""
             if asked and not self._urgent:
                 self._checked.set()
+        await self.orphans.report()
+
+    async def _update_ownership(self) -> None:
+        """Take back listed orphans, and write the metadata of new files and of promoted or demoted models."""
+        await self.inventory.take_back_listed()
+        champions = await self._cluster.read(lambda state: dict(state.index.champions))
+        models: list[str] = []
+        if champions != self._champions:
+            models = await self._cluster.models(self._context.peer)
+            if self.audit is not None:
+                self.audit.is_requested = True
+        await self.inventory.write_metadata(models)
+        self._champions = champions

@@ -1,6 +1,7 @@
 """Keeping a node's file store and the log consistent: listing, eviction and scrubbing.
 
-list    report missing and additional copies to the log; delete files that the log does not know
+list    report missing and additional copies to the log; delete unlisted files of this cluster, and keep
+        those of other clusters as orphans; store metadata next to each listed file
 evict   when over the quota: delete built projects without jobs, which count too; then release copies in the log before
         they are deleted; the log keeps the last copy
 scrub   read every file again, slowly; replace damaged copies
@@ -17,12 +18,17 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+from executors.agent.cluster_files import ClusterFiles
 from executors.agent.context import BATCH, AgentContext
+from executors.storage import metadata
+from executors.storage.disk_errors import trouble_with
 from executors.storage.limits import RateLimiter
+from executors.storage.metadata import Orphan
+from executors.storage.ownership import StoreOwnership
 from executors.storage.store import StoredFile
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder, ReleaseHolder
-from statemachine.errors import Code, Done, Rejected
+from statemachine.errors import Done
 from statemachine.replica import ReplicaError
 from statemachine.settings import Artifacts
 from statemachine.state import State
@@ -53,9 +59,23 @@ def file_rows(state: State, holder: str) -> FileRows:
 class Inventory:
     """The files of one node. Belongs to one event loop."""
 
-    def __init__(self, context: AgentContext, fail: Callable[[str], None], check_now: Callable[[], None]) -> None:
+    def __init__(
+        self, context: AgentContext, cluster: ClusterFiles, fail: Callable[[str], None], check_now: Callable[[], None]
+    ) -> None:
         """`fail` takes the text of an error; `check_now` asks for another listing soon."""
         self._context = context
+        self._cluster = cluster
+        self._ownership = StoreOwnership(context.blobs)
+        self.name = context.peer
+        #: unlike a bucket, a store always belongs to the cluster of its node
+        self.other_owner = ""
+        #: true once the files of other clusters have been set aside
+        self.is_owned = False
+        self._orphans: set[str] = set()
+        #: held while orphans are moved or deleted
+        self._moving = asyncio.Lock()
+        #: by digest: a hash of the metadata that is on the disk
+        self._described: dict[str, int] = {}
         self._fail = fail
         self._check_now = check_now
         self.files: list[StoredFile] = []
@@ -69,7 +89,10 @@ class Inventory:
         """List the directory and bring the log and the directory in line. Raises ReplicaError."""
         context = self._context
         # The state is read before the directory: a file is stored before its holder is reported.
-        rows = await context.read(partial(file_rows, holder=context.peer))
+        rows = await self._cluster.read(partial(file_rows, holder=context.peer))
+        async with self._moving:
+            self._orphans = await context.on_disk(self._ownership.orphans)
+        await self.take_back_listed()
         self.files = await context.on_disk(context.blobs.stored)
         await context.on_disk(context.blobs.used_bytes)
         self.listed_at_ms = context.clock.wall_ms()
@@ -80,26 +103,78 @@ class Inventory:
         # After a lost answer or a crash, a file may be here that the log does not attribute to this node.
         commands += [AddHolder(digest, context.peer) for digest in strays]
         await context.propose_all(commands)
+        await self._set_aside_foreign(sorted(stored - rows.known))
+        self._described = {digest: value for digest, value in self._described.items() if digest in stored}
+        await self.write_metadata(sorted(stored & rows.known))
         age_s = context.options.blob_min_age_s
         unnamed = await context.on_disk(context.blobs.unreferenced, rows.known, age_s)
-        gone = await self.unknown(unnamed, context.peer)
-        swept = await context.on_disk(context.blobs.sweep, gone, age_s)
-        self.files = [file for file in self.files if file.digest not in swept]
+        gone = await self._cluster.unlisted([digest for digest in unnamed if digest in stored], context.peer)
+        swept = set(await context.on_disk(context.blobs.sweep, gone, age_s))
+        self.files = [file for file in self.files if file.digest not in swept and file.digest not in self._orphans]
         if swept or missing or strays:
             log.info("event=files_listed deleted=%d missing=%d found=%d", len(swept), len(missing), len(strays))
 
-    async def unknown(self, digests: Sequence[str], holder: str) -> list[str]:
-        """Those of `digests` that the log does not know; for the others, `holder` is recorded as a holder.
+    async def _set_aside_foreign(self, unlisted: Sequence[str]) -> None:
+        """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
+        context, ownership, cluster_id = self._context, self._ownership, self._cluster.cluster_id
+        foreign = await context.on_disk(ownership.foreign, unlisted, cluster_id)
+        if orphans := await self._cluster.unlisted(sorted(foreign), context.peer):
+            async with self._moving:
+                await context.on_disk(ownership.set_aside, orphans)
+                self._orphans = self._orphans.union(orphans)
+        if await context.on_disk(ownership.owner) != cluster_id:
+            await context.on_disk(ownership.set_owner, cluster_id)
+        self.is_owned = True
 
-        The local state may be old, as on a node that is cut off, so the log itself is asked before a file is deleted.
-        Raises ReplicaError.
-        """
-        results = await self._context.propose_all([AddHolder(digest, holder) for digest in digests])
-        return [
-            digest
-            for digest, result in zip(digests, results, strict=True)
-            if isinstance(result, Rejected) and result.code == Code.NOT_FOUND
-        ]
+    async def take_back_listed(self) -> None:
+        """Return the orphans that the cluster now lists to the store. Raises ReplicaError and OSError."""
+        context = self._context
+        async with self._moving:
+            listed = await self._cluster.listed(self._orphans) if self._orphans else set()
+            if not listed:
+                return
+            await context.on_disk(self._ownership.take_back, listed)
+            self._orphans = self._orphans - listed
+        await context.on_disk(context.blobs.used_bytes)
+        await context.propose_all([AddHolder(digest, context.peer) for digest in sorted(listed)])
+
+    async def write_metadata(self, digests: Sequence[str] = ()) -> None:
+        """Update the metadata of these files and of newly stored ones. Raises ReplicaError."""
+        blobs = self._context.blobs
+        records = await self._cluster.metadata([*digests, *blobs.undescribed.copy()])
+
+        def write() -> None:
+            for digest, record in records.items():
+                fingerprint = hash(metadata.encode(record))
+                if digest in blobs.undescribed or self._described.get(digest) != fingerprint:
+                    self._ownership.write_metadata(digest, record)
+                    self._described[digest] = fingerprint
+                    blobs.undescribed.discard(digest)
+
+        try:
+            if records:
+                await self._context.on_disk(write)
+        except OSError as error:
+            # On a full disk, the deletions that follow must still run.
+            self._fail(f"the metadata of files cannot be written: {trouble_with(blobs.root, error)}")
+
+    async def orphans(self) -> set[str]:
+        """Return the digests of the orphans in this node's store. Raises ReplicaError."""
+        return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
+
+    async def describe(self, digests: Sequence[str]) -> list[Orphan]:
+        """Read the metadata of orphans. Raises OSError."""
+        return await self._context.on_disk(self._ownership.describe, digests)
+
+    async def purge(self, digests: Sequence[str]) -> list[str]:
+        """Delete those of `digests` that are orphans, and return them. Raises ReplicaError and OSError."""
+        context = self._context
+        async with self._moving:
+            orphans = await self._cluster.unlisted([d for d in digests if d in self._orphans], context.peer)
+            await context.on_disk(self._ownership.purge, orphans)
+            self._orphans = self._orphans.difference(orphans)
+        self._check_now()
+        return orphans
 
     async def evict(self, wanted_bytes: int = 0) -> None:
         """Delete the least recently used files until the store, with `wanted_bytes` more, is within its quota."""
@@ -128,7 +203,9 @@ class Inventory:
                 excess -= file.size_bytes
         await self._release(chosen)
         if not chosen:
-            self._fail(f"the store is over its quota of {blobs.quota_bytes} bytes and no file can be deleted")
+            self._fail(
+                f"the store is over its quota of {blobs.quota_bytes} bytes and no file can be deleted{self._hint()}"
+            )
 
     async def _release(self, chosen: list[StoredFile]) -> None:
         """Release copies in the log, and delete those that it released."""
@@ -170,8 +247,11 @@ class Inventory:
         await self.evict(size_bytes)
         if blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
-        self._fail(f"no room for the file {digest} of {size_bytes} bytes within the quota")
+        self._fail(f"no room for the file {digest} of {size_bytes} bytes within the quota{self._hint()}")
         return False
+
+    def _hint(self) -> str:
+        return "; orphans count towards it, see `ringrift-node artifacts orphans`" if self._orphans else ""
 
 
 class Scrubber:

@@ -113,10 +113,15 @@ class StateDb:
             index,
         )
 
+    @property
+    def cluster_id(self) -> str:
+        """The cluster in which the node last ran; empty if it has run in none."""
+        rows = self._read("select value from meta where name = 'cluster'")
+        return str(rows[0][0]) if rows else ""
+
     def belong_to(self, cluster_id: str) -> None:
         """Forget the index when the node was moved to another cluster, whose indexes are others."""
-        rows = self._read("select value from meta where name = 'cluster'")
-        if not rows or rows[0][0] != cluster_id:
+        if self.cluster_id != cluster_id:
             self._write("insert or replace into meta values ('cluster', ?)", cluster_id)
             self._write("delete from meta where name = ?", "index")
 

@@ -15,7 +15,7 @@ import hashlib
 import logging
 import random
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,8 +25,10 @@ from typing import Protocol
 import httpx
 
 from executors.backoff import Backoff
+from executors.storage.bucket_contents import BucketContents
 from executors.storage.download import Download, Rest, Source, rest_headers, rest_in
 from executors.storage.limits import PeerBackoff, RateLimiter
+from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
 from statemachine.queries import ResolvedInput
 
@@ -86,11 +88,33 @@ class ObjectStore(Protocol):
         """Store a verified file. It appears whole or not at all."""
         ...
 
-    def listed(self) -> AsyncIterator[tuple[str, float]]:
-        """(digest, age in seconds) of every stored file."""
+    async def put_metadata(self, record: ArtifactMetadata) -> None:
+        """Store the metadata of a file, which makes the file this cluster's."""
         ...
 
-    async def delete(self, digest: str) -> None: ...
+    async def contents(self) -> BucketContents:
+        """List all files and their metadata objects."""
+        ...
+
+    async def describe(self, contents: BucketContents, digest: str) -> Orphan:
+        """Read the latest metadata of a file in `contents`."""
+        ...
+
+    async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
+        """Delete a file, and the metadata that these clusters stored for it."""
+        ...
+
+    async def check_owner(self) -> None:
+        """Raise unless the store belongs to this cluster."""
+        ...
+
+    async def take_over(self) -> None:
+        """Make this cluster the owner of the store, but not of the files in it."""
+        ...
+
+    async def finish_takeover(self) -> None:
+        """Record that no file of another cluster remains."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)

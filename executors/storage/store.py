@@ -1,6 +1,7 @@
 """Content-addressed file store: files are named by the sha256 of their bytes.
 
     <root>/ab/abcdef...     a complete, verified file, read-only; its mtime is the time of its last use
+    <root>/ab/abcdef....json  its metadata; see `ownership`, also for <root>/cluster and <root>/orphans
     <root>/partial/...      files being written, fetched or received; an interrupted fetch continues there
     <root>/quarantine/...   damaged copies, kept for a while for inspection
 
@@ -61,6 +62,11 @@ class StoredFile:
     digest: str
     size_bytes: int
     used_s: float
+
+
+def metadata_path(file: Path) -> Path:
+    """Return where the metadata of a stored file is kept."""
+    return file.with_suffix(".json")
 
 
 class HashedFile:
@@ -130,6 +136,10 @@ class BlobStore:
         self.partial = root / "partial"
         self.partial.mkdir(parents=True, exist_ok=True)
         self._quarantine = root / "quarantine"
+        #: the directory for files of other clusters; they count towards the quota but are never deleted here
+        self.orphans = root / "orphans"
+        #: files that this process has stored and whose metadata has not been written yet
+        self.undescribed: set[str] = set()
         #: threads for hashing and writing; None: those of the event loop
         self.pool = pool
         #: 0: no limit
@@ -180,12 +190,12 @@ class BlobStore:
         return {path.name for path in self._files()}
 
     def used_bytes(self) -> int:
-        """Size of all files, unfinished ones included; reads the directories."""
-        unfinished = 0
-        for path in self.partial.iterdir():
+        """Size of all files, unfinished ones and orphans included; reads the directories."""
+        other_bytes = 0
+        for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
             with contextlib.suppress(FileNotFoundError):
-                unfinished += path.stat().st_size
-        self.taken_bytes = unfinished + sum(one.size_bytes for one in self.stored())
+                other_bytes += path.stat().st_size
+        self.taken_bytes = other_bytes + sum(one.size_bytes for one in self.stored())
         return self.taken_bytes
 
     def _files(self) -> Iterator[Path]:
@@ -225,6 +235,7 @@ class BlobStore:
                 self.location(digest).chmod(0o444)  # renews its change time, by which `sweep` tells its age
             except FileNotFoundError:
                 return False
+            self.undescribed.add(digest)
             return self.touch(digest) is not None
 
     def add_verified(self, partial: Path, digest: str) -> None:
@@ -240,6 +251,7 @@ class BlobStore:
             self._deleting.discard(digest)
             self.taken_bytes += partial.stat().st_size
             partial.replace(final)
+            self.undescribed.add(digest)
         sync_directory(final.parent)
 
     def begin_delete(self, digest: str) -> bool:
@@ -265,6 +277,16 @@ class BlobStore:
             size_bytes = path.stat().st_size
             path.unlink()
             self.taken_bytes -= size_bytes
+        metadata_path(path).unlink(missing_ok=True)
+        self.undescribed.discard(digest)
+
+    def move_out(self, digest: str, target: Path) -> None:
+        """Move a file out of the store, and delete its metadata."""
+        with self._names:
+            with contextlib.suppress(FileNotFoundError):
+                self.location(digest).replace(target)
+            metadata_path(self.location(digest)).unlink(missing_ok=True)
+            self.undescribed.discard(digest)
 
     def cancel_delete(self, digest: str) -> None:
         with self._names:
@@ -306,7 +328,7 @@ class BlobStore:
     def sweep(self, unreferenced: Collection[str], min_age_s: float) -> list[str]:
         """Delete those of `unreferenced` that are still unpinned and older than `min_age_s`; blocks.
 
-        Also deletes old unfinished and quarantined files. Returns the deleted digests.
+        Also deletes old unfinished and quarantined files, and metadata without a file. Returns the deleted digests.
         """
         gone, now = [], time.time()
         for digest in unreferenced:
@@ -314,6 +336,11 @@ class BlobStore:
                 if self._spare(self.location(digest), min_age_s):
                     self._unlink(digest)
                     gone.append(digest)
+        for path in self.root.glob("??/*.json"):
+            file = path.with_suffix("")
+            with self._names, contextlib.suppress(FileNotFoundError):
+                if not file.exists() and now - path.stat().st_ctime >= min_age_s:
+                    path.unlink()
         for folder, age_s in ((self.partial, max(min_age_s, PARTIAL_S)), (self._quarantine, QUARANTINE_S)):
             for path in folder.iterdir() if folder.is_dir() else ():
                 with contextlib.suppress(FileNotFoundError):

@@ -48,6 +48,7 @@ from statemachine.commands.jobs import (
 )
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import ReproduceModel
+from statemachine.commands.orphans import ReportOrphans
 from statemachine.commands.peers import DrainGpu, JoinPeer, LeavePeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
@@ -314,6 +315,7 @@ REQUIRED_SCOPE: dict[type[Struct], Scope] = {
             DropHolder,
             ReleaseHolder,
             DoubtHolder,
+            ReportOrphans,
             RegisterArtifact,
             AddGames,
             DrainGpu,

@@ -15,6 +15,7 @@ from typing import Protocol
 
 import httpx
 
+from executors.agent.orphans import NodeOrphans
 from executors.jobs.logs import Logs
 from executors.jobs.loss_files import LossFiles
 from executors.jobs.positions import Position
@@ -127,6 +128,8 @@ class Files:
     play: Callable[[str, tuple[str, ...], int, float], Awaitable[tuple[Turn, ...]]] | None = None
     #: what this node does about its files; None before its agent has begun
     storage: Callable[[], StorageStatus | None] = lambda: None
+    #: the files of other clusters that this node keeps; None before its agent has started
+    orphans: Callable[[], NodeOrphans | None] = lambda: None
     #: begins to get a file from an object store; false when this node has no access to the one that has it
     bring: Callable[[str], bool] = lambda digest: False
     #: below which free space this node takes no work

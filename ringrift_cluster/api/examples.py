@@ -24,6 +24,7 @@ from ringrift_cluster.protocol import (
     jobs,
     matches,
     models,
+    orphans,
     peers,
     projects,
     removals,
@@ -40,6 +41,7 @@ from ringrift_cluster.protocol.base import Outcome, as_json
 from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
 from statemachine.commands.matches import RecordMatch
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.project_versions import ProjectVersion
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.types import Beat, Gpu, JobProgress, MatchResult, Output, PeerFacts, Scope, Tally
@@ -191,6 +193,9 @@ _BODIES = (
         params={"games": 50},
     ),
     work.Claim(node_id="worker-1", claim_id="c-1", work_types=("selfplay",), max_items=2),
+    orphans.OrphanRegistration([RegisterOrphan(DIGEST, 9_000, "model", ("gpu-1",), "hex8_2p")]),
+    orphans.OrphanPurge("gpu-1", [DIGEST]),
+    orphans.BucketClaim("store:models/ringrift"),
 )
 #: what fields of answers hold, by their names (that of a map with a dot for its values); others hold `...`, a number or
 #: true. Fields with a default are left out.

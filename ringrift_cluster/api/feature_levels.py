@@ -17,6 +17,7 @@ from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBra
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, ReproduceModel
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
@@ -34,6 +35,7 @@ ASKED: dict[type[Struct], str] = {
     ReproduceModel: "making a model again",
     AddGames: "adding games",
     RemoveArtifacts: "removing files",
+    RegisterOrphan: "registering files of another cluster",
 }
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
+
 
 @dataclass(frozen=True, slots=True)
 class ApiLimits:
@@ -12,7 +14,7 @@ class ApiLimits:
     body_bytes: int = 8 * 1024 * 1024
     #: bodies that are being received in parts, together
     bodies_bytes: int = 128 * 1024 * 1024
-    upload_bytes: int = 4 * 1024 * 1024 * 1024
+    upload_bytes: int = MAX_UPLOAD_BYTES
     header_bytes: int = 32 * 1024
     items: int = 1000
     stream_s: float = 3600.0

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+from ringrift_cluster.cli import orphans
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import CliCall, Limit, Reason, note_others
 from ringrift_cluster.cli.output import many, outcome_line, short, size
@@ -117,3 +118,9 @@ def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
 def sync(call: CliCall, reason: Reason = "") -> None:
     """Have every node check its files now and make missing copies."""
     call.emit(call.client.sync(reason=reason), outcome_line("every node looks at its files now"))
+
+
+app.command()(orphans.orphans)
+app.command()(orphans.register)
+app.command()(orphans.purge)
+app.command("claim-bucket")(orphans.claim_bucket)

@@ -15,6 +15,7 @@ from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.object_store import S3ObjectStore
+from executors.agent.orphans import NodeOrphans
 from executors.agent.played_games import PlayedGames
 from executors.agent.service import StorageService
 from executors.agent.shown_games import NotShown, ShownGames
@@ -125,6 +126,11 @@ class LocalAgent:
         """State of this node's file store."""
         storage = self._storage()
         return storage.status() if storage is not None else None
+
+    def orphans(self) -> NodeOrphans | None:
+        """Return the files of other clusters that this node keeps."""
+        storage = self._storage()
+        return storage.orphans if storage is not None else None
 
     def bring(self, digest: str) -> bool:
         """Begin to fetch a file for whoever asks this node; false while it cannot."""

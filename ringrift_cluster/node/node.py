@@ -359,6 +359,7 @@ class Node:
                 read_game=agent.read_game,
                 play=agent.play,
                 storage=agent.storage,
+                orphans=agent.orphans,
                 bring=agent.bring,
                 disk_floor=agents.disk_floor,
             ),

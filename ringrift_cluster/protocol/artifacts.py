@@ -13,6 +13,9 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
 from statemachine.types import Short
 
+#: the size of the largest file that a node accepts
+MAX_UPLOAD_BYTES = 4 * 1024 * 1024 * 1024
+
 
 class ArtifactFilter(Cursor, frozen=True, kw_only=True):
     kind: Annotated[str, Meta(max_length=128, description="Only files of this kind (games, model, ...).")] = ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
-from statemachine.alarms import copies, deviations, failing, learning, rented_machines
+from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines
 from statemachine.matches.gauntlets import watch_of
 from statemachine.matches.validations import untested
 from statemachine.queries import REACHABLE, champion, champions, unserved
@@ -39,6 +39,7 @@ def alarms(state: State) -> tuple[Alarm, ...]:
         found.append(_unserved_champions(state, *min(missed), len(missed)))
     found += copies.alarms(state)
     found += _not_ready(state)
+    found += orphans.alarms(state)
     found += _failed_tests(state)
     found += _rolled_back(state)
     found += failing.alarms(state)

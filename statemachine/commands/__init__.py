@@ -30,6 +30,7 @@ from statemachine.commands.gauntlets import ResumeGauntlet
 from statemachine.commands.jobs import ReportCheckpointProblem
 from statemachine.commands.matches import VoidNodeMatches
 from statemachine.commands.models import KeepModel, RecordRating, RefuseModel, ReproduceModel
+from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, StartPopulation
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
@@ -77,6 +78,7 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
     AddGames: 3,
     ReportCheckpointProblem: 4,
     **dict.fromkeys((AddWork3, RemoveArtifacts), 4),
+    **dict.fromkeys((ReportOrphans, RegisterOrphan), 4),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch, StartPopulation, EndRound), 3),
     RecordRating: 4,
 }

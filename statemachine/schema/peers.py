@@ -60,6 +60,8 @@ class Peer(Struct, frozen=True, gc=False):
     idle_gpus: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
     #: when its last drain began
     drained_at_ms: Annotated[int | UnsetType, Since(4)] = UNSET
+    #: the number of kept files of other clusters, by holder: this node, and the bucket that it audits
+    orphans: Annotated[dict[str, int] | UnsetType, Since(4)] = UNSET
 
     @property
     def lacking(self) -> dict[str, str]:

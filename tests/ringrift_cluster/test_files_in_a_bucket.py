@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from executors.agent import object_store
+from executors.agent import bucket_audit, object_store
 from executors.agent.object_store import Bucket, S3ObjectStore
 from executors.backoff import Backoff
+from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
 from statemachine.replica import on_behalf
 from tests.executors.memory import eventually
@@ -111,7 +112,7 @@ def test_other_bytes_in_the_bucket_are_found_doubted_and_put_right(run: Callable
 
 
 def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(object_store, "UNKNOWN_OBJECT_AGE_S", -60.0)
+    monkeypatch.setattr(bucket_audit, "UNKNOWN_OBJECT_AGE_S", -60.0)
 
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
@@ -127,7 +128,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
             await eventually(lambda: made.row(missing).holders == ("gate",))
             await eventually(lambda: store.name in made.row(kept).holders)
             async with asyncio.timeout(30):
-                while [digest async for digest, _ in store.listed()] != [kept]:
+                while list((await store.contents()).files) != [kept]:
                     await asyncio.sleep(0.05)
 
     run(go)
@@ -136,20 +137,19 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
 def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_day(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(object_store, "AUDIT_BACKOFF", Backoff(first_s=0.02, most_s=0.02))
+    monkeypatch.setattr(bucket_audit, "AUDIT_BACKOFF", Backoff(first_s=0.02, most_s=0.02))
     failures = 10**6
     tries = 0
-    listed = S3ObjectStore.listed
+    contents = S3ObjectStore.contents
 
-    async def fails(store: S3ObjectStore) -> AsyncIterator[tuple[str, float]]:
+    async def fails(store: S3ObjectStore) -> BucketContents:
         nonlocal tries
         tries += 1
-        async for one in listed(store):
-            yield one
-            if tries <= failures:
-                raise object_store.StoreError(f"{store.name}: it took too long")
+        if tries <= failures:
+            raise object_store.StoreError(f"{store.name}: it took too long")
+        return await contents(store)
 
-    monkeypatch.setattr(S3ObjectStore, "listed", fails)
+    monkeypatch.setattr(S3ObjectStore, "contents", fails)
 
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         nonlocal failures
@@ -176,7 +176,7 @@ def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_da
 def test_a_node_whose_rows_are_old_deletes_nothing_from_the_bucket_that_the_log_knows(
     run: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(object_store, "UNKNOWN_OBJECT_AGE_S", -60.0)
+    monkeypatch.setattr(bucket_audit, "UNKNOWN_OBJECT_AGE_S", -60.0)
 
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         store = bucket()
@@ -187,7 +187,7 @@ def test_a_node_whose_rows_are_old_deletes_nothing_from_the_bucket_that_the_log_
         made.cluster.must(AddHolder(known, store.name))
         gate.context.replica = Behind(made.cluster, "gate", RULES)
         async with looked_after(gate):
-            while [digest async for digest, _ in store.listed()] != [known]:
+            while list((await store.contents()).files) != [known]:
                 await asyncio.sleep(0.01)
         assert made.row(known).holders == ("gate", store.name)
 

@@ -59,6 +59,7 @@ from statemachine.commands.models import (
     ReproduceModel,
     RollbackModel,
 )
+from statemachine.commands.orphans import RegisterOrphan, ReportOrphans
 from statemachine.commands.peers import DrainGpu, DrainPeer, LeavePeer, RecordHeartbeats, RemovePeer, VouchForPeer
 from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
 from statemachine.commands.populations import EndRound, Round, StartPopulation
@@ -69,6 +70,7 @@ from statemachine.entries import encode_entry
 from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema import TABLE_LEVELS
+from statemachine.schema.models import ModelStatus
 from statemachine.searches import evaluation_name
 from statemachine.state import State
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Output, Scope, Take, VoterInfo
@@ -477,9 +479,25 @@ def _ratings(state: State, rng: random.Random) -> Iterator[Command]:
     yield RecordRating(config, state.index.champions.get(config, digest_of("nothing")), rng.choice((None, 300, 900)))
 
 
+def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
+    name, kind = rng.choice(PEERS), rng.choice(("model", "games"))
+    yield ReportOrphans(name, {name: rng.randrange(3)})
+    yield RegisterOrphan(
+        digest_of(f"orphan {kind} {rng.randrange(9)}"),
+        5,
+        kind,
+        (name,),
+        rng.choice(CONFIGS),
+        counts={"games": 3} if kind == "games" else {},
+        status=rng.choice(tuple(ModelStatus)),
+        generation=rng.choice((None, 0, 40)),
+    )
+
+
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
+    _orphans,
     _ratings,
     _windows,
 )

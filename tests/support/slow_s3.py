@@ -91,7 +91,10 @@ class _Handler(BaseHTTPRequestHandler):
         return body
 
     def do_GET(self) -> None:
-        key, _ = self._key()
+        key, query = self._key()
+        if "list-type" in query:  # only requested for a new prefix
+            self._answer(200, b"<ListBucketResult></ListBucketResult>")
+            return
         data = self.bucket.objects.get(key)
         if data is None:
             self._answer(404)

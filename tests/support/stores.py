@@ -132,7 +132,13 @@ class Node:
             replica=replica,
             heartbeats=DirectHeartbeats(replica),
             agent=lambda: AgentStatus(healthy=True),
-            files=Files(self.blobs, Logs(site.root / name), storage=self.storage.status, bring=self.bring),
+            files=Files(
+                self.blobs,
+                Logs(site.root / name),
+                storage=self.storage.status,
+                bring=self.bring,
+                orphans=lambda: self.storage.orphans,
+            ),
             process=Process(lambda order: None),
         )
         self.app = create_app(self.services)

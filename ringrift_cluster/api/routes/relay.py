@@ -119,8 +119,9 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
 async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedResponse:
     """Ask another node.
 
-    Passed on: logs of jobs, /health, /ready, /status, /metrics and /admin/health; with an admin token also
-    /admin/restart, /admin/shutdown and /workload/try. Nothing else, and only to nodes of the cluster.
+    Passed on: logs of jobs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans; with an admin token
+    also /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and /sync/bucket/claim. Nothing else, and
+    only to nodes of the cluster.
     """
     if not body.framed:
         return as_response(await forward_request(call, body.node_id, body.request))

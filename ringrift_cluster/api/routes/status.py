@@ -32,7 +32,9 @@ from ringrift_cluster.protocol.status import (
     SyncHealth,
 )
 from statemachine import queries
+from statemachine.alarms import orphans
 from statemachine.errors import Code
+from statemachine.orphans import LEVEL as ORPHANS_LEVEL
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus
@@ -161,6 +163,9 @@ def compose(services: Services, view: Overview, stalled: Why | None, worries: tu
         # The task runs for ever; what ran last is a pass of the agent.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
     storage = services.files.storage()
+    if storage is not None and storage.orphans and view.cluster.feature_level < ORPHANS_LEVEL:
+        # Below that level the state has no counts, so a node can report only its own orphans.
+        worries = (*worries, orphans.alarm_for(storage.orphans))
     scheduler_healthy = SCHEDULER not in loops or _healthy(loops[SCHEDULER])
     return answer_from(
         Status,

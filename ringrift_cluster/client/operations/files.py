@@ -12,6 +12,7 @@ from ringrift_cluster.client.operations.operation import Resource, operation
 from ringrift_cluster.client.paths import path_of
 from ringrift_cluster.client.session import Flow
 from ringrift_cluster.protocol.artifacts import (
+    MAX_UPLOAD_BYTES,
     ArtifactFilter,
     ArtifactList,
     ArtifactView,
@@ -81,8 +82,12 @@ class FileOperations(Resource):
         import hashlib  # not at the top: it loads OpenSSL, which no command but this needs
 
         with path.open("rb") as file:
-            digest = hashlib.file_digest(file, "sha256").hexdigest()
             size = file.seek(0, 2)
+            if size > MAX_UPLOAD_BYTES:
+                detail = f"{path} has {size} bytes; the limit is {MAX_UPLOAD_BYTES} (4 GiB), so split the file"
+                raise Refused(ProblemDocument("too_large", detail))
+            file.seek(0)
+            digest = hashlib.file_digest(file, "sha256").hexdigest()
             for first in range(0, max(size, 1), PIECE_BYTES):
                 file.seek(first)
                 piece = file.read(PIECE_BYTES)

@@ -9,6 +9,7 @@ import os
 import socket
 import threading
 from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -36,7 +37,7 @@ def place(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Bucket:
 
 
 async def listed(store: S3ObjectStore) -> list[str]:
-    return [digest async for digest, age_s in store.listed() if age_s > -60]
+    return list((await store.contents()).files)
 
 
 def test_a_file_is_put_found_listed_and_deleted(place: Bucket, tmp_path: Path) -> None:
@@ -134,7 +135,7 @@ def test_a_prefix_belongs_to_one_cluster(place: Bucket, tmp_path: Path) -> None:
 
     async def go() -> None:
         await S3ObjectStore(place, "c1").put(DIGEST, tmp_path / "source")
-        with pytest.raises(StoreMisconfigured, match=f"belongs to cluster 'c1'.*{OWNER_OBJECT}"):
+        with pytest.raises(StoreMisconfigured, match=r"belongs to cluster 'c1'.*claim-bucket"):
             await S3ObjectStore(place, "c2").delete(DIGEST)
         assert await listed(S3ObjectStore(place, "c1")) == [DIGEST]
 
@@ -159,6 +160,23 @@ def test_what_goes_wrong_is_said_in_one_line_without_the_credentials(
         assert text.startswith(f"{place.name}: ")
         assert "\n" not in text
         assert not {s3.KEY, s3.SECRET} & {word for word in (s3.KEY, s3.SECRET) if word in text}
+
+
+@pytest.mark.parametrize(("code", "advice"), [("AccessDenied", "s3:ListBucket"), ("InvalidAccessKeyId", "AWS_ACCESS")])
+def test_a_missing_permission_is_told_from_wrong_credentials(code: str, advice: str, tmp_path: Path) -> None:
+    class Forbidden(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            body = f"<Error><Code>{code}</Code></Error>".encode()
+            self.send_response(403)
+            self.send_header("content-length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+    with HTTPServer(("127.0.0.1", 0), Forbidden) as server:
+        threading.Thread(target=server.handle_request, daemon=True).start()
+        place = Bucket("ours", "", f"http://127.0.0.1:{server.server_port}", credentials=s3.credentials(tmp_path))
+        with pytest.raises(StoreError, match=advice):
+            asyncio.run(S3ObjectStore(place, "c1").check_owner())
 
 
 def test_credentials_come_from_the_environment_or_a_file(

@@ -186,11 +186,7 @@ def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
     with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c1'"):
         asyncio.run(S3ObjectStore(place, "c2").delete(DIGEST))
 
-    async def compare() -> None:
-        async for _ in ours.listed():
-            raise AssertionError("files of another cluster were listed")
-
     # Where both signed at the same moment, the last one owns the prefix; the other learns it before it deletes.
     bucket.objects["ringrift-cluster"] = b"c2"
     with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c2'"):
-        asyncio.run(compare())
+        asyncio.run(ours.check_owner())

@@ -148,3 +148,14 @@ def test_the_sweep_spares_what_is_named_pinned_or_young(tmp_path: Path) -> None:
         assert blobs.sweep([pinned, nobody], min_age_s=0) == [nobody]
     assert blobs.digests() == {named, pinned}
     assert blobs.sweep(blobs.unreferenced({named}, min_age_s=0), min_age_s=0) == [pinned]
+
+
+def test_a_file_that_is_pinned_while_the_log_releases_it_is_not_deleted(tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path)
+    blobs.add(DATA)
+    assert blobs.begin_delete(DIGEST)
+    with blobs.pinned([DIGEST]):
+        assert not blobs.finish_delete(DIGEST)
+    assert blobs.location(DIGEST).read_bytes() == DATA
+    assert blobs.finish_delete(DIGEST)
+    assert blobs.path(DIGEST) is None

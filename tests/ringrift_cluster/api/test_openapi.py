@@ -43,6 +43,8 @@ EXPECTED = {
     "PUT /artifacts/{digest}": 422,
     "PUT /settings/{name}": 400,
     "POST /propose": 400,
+    "POST /sync/orphans/purge": 404,
+    "POST /sync/bucket/claim": 404,
     "POST /projects/add": 400,
     "POST /projects/select": 404,
     "POST /ssh_tournament/run": 404,

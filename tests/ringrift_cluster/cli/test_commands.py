@@ -284,6 +284,7 @@ def test_all_commands_are_called_by_some_test() -> None:
             ("restart",), ("channels",),  # test_relay.py
         ("retire",), ("examples",), ("games", "add"), ("games", "show"),  # test_games.py
         ("games", "play"),  # test_play.py
+        *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("losses",),  # test_losses.py
         ("doctor",),  # tests/cluster/test_doctor.py
     }  # fmt: skip

@@ -37,6 +37,7 @@ LIGHT = {
     "executors.jobs.turns",
     "executors.storage",
     "executors.storage.disk_errors",
+    "executors.storage.metadata",
     "executors.types",
     "ringrift_cluster.api",
     "ringrift_cluster.config.settings_profiles",

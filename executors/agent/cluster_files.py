@@ -1,0 +1,101 @@
+"""Queries about files that are answered only by the cluster that the agent joined.
+
+A follower sends proposals to whichever cluster runs at its voters' addresses, and notices a different cluster only
+afterwards. The answer "unknown file" from a restored or empty cluster must never lead to a deletion.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from executors.agent.context import AgentContext
+from executors.storage.metadata import ArtifactMetadata
+from statemachine.commands.artifacts import AddHolder
+from statemachine.errors import Code, Rejected
+from statemachine.replica import Stale
+from statemachine.state import State
+
+T = TypeVar("T")
+
+#: files per read, which keeps each read of the state short
+READ_BATCH = 2000
+POLL_S = 0.05
+
+
+class ClusterFiles:
+    """Belongs to one event loop. All methods raise ReplicaError."""
+
+    def __init__(self, context: AgentContext, cluster_id: str) -> None:
+        self._context = context
+        self.cluster_id = cluster_id or context.replica.status().cluster_id
+
+    async def read(self, query: Callable[[State], T]) -> T:
+        """Run a query on the local state, provided that it is still the state of this cluster."""
+        value = await self._context.read(query)
+        current_id = self._context.replica.status().cluster_id
+        if current_id != self.cluster_id:
+            raise Stale(f"the voters now belong to cluster {current_id}, not {self.cluster_id}")
+        return value
+
+    async def listed(self, digests: Collection[str]) -> set[str]:
+        """Return those of `digests` that the local state lists."""
+        return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
+
+    async def unlisted(self, digests: Sequence[str], holder: str) -> list[str]:
+        """Return those of `digests` that the cluster does not list, and record `holder` for the others.
+
+        The local state may be stale, as on a partitioned node, so the question goes through the log.
+        """
+        results = await self._context.propose_all([AddHolder(digest, holder) for digest in digests])
+        unknown = [
+            digest
+            for digest, result in zip(digests, results, strict=True)
+            if isinstance(result, Rejected) and result.code == Code.NOT_FOUND
+        ]
+        if not unknown:
+            return []
+        await self._wait_for_leader_contact()
+        listed = await self.listed(unknown)
+        return [digest for digest in unknown if digest not in listed]
+
+    async def _wait_for_leader_contact(self) -> None:
+        """Wait for the next contact with this cluster's leader, which shows that the cluster still exists."""
+        context = self._context
+        start_s = context.clock.boot_s()
+        while True:
+            waited_s = context.clock.boot_s() - start_s
+            if context.replica.status().contact_age_ms <= waited_s * 1000:
+                return
+            if waited_s > context.options.request_timeout_s:
+                raise Stale(f"no contact with the leader of cluster {self.cluster_id}; unlisted files are kept")
+            await asyncio.sleep(POLL_S)
+
+    async def metadata(self, digests: Sequence[str]) -> dict[str, ArtifactMetadata]:
+        """Return the current metadata of those files that the cluster lists."""
+        records: dict[str, ArtifactMetadata] = {}
+        for start in range(0, len(digests), READ_BATCH):
+            records |= await self.read(partial(self._metadata, digests[start : start + READ_BATCH]))
+        return records
+
+    def _metadata(self, digests: Sequence[str], state: State) -> dict[str, ArtifactMetadata]:
+        return {
+            digest: ArtifactMetadata(
+                self.cluster_id,
+                replace(row, holders=(), doubted=()),
+                state.models.get(digest),
+                state.derivations.get(digest),
+            )
+            for digest in digests
+            if (row := state.artifacts.get(digest)) is not None
+        }
+
+    async def models(self, holder: str) -> list[str]:
+        """Return the digests of the models that a node or bucket holds."""
+        return await self.read(
+            lambda state: [d for d in state.models if (row := state.artifacts.get(d)) and holder in row.holders]
+        )

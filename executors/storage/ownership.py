@@ -1,0 +1,137 @@
+"""Tracks which cluster owns the files of a node's store, and keeps the files of other clusters apart.
+
+    <root>/cluster                  the ID of the cluster that owns the files in <root>/ab/; empty if unknown
+    <root>/ab/abcdef....json        the metadata of a file, which names the cluster that last listed it
+    <root>/orphans/abcdef...        a file of another cluster, with its metadata in abcdef....json
+
+Orphans are outside the directories that eviction and garbage collection read, in this release and in earlier ones, so
+they also survive a downgrade.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections.abc import Iterable
+from pathlib import Path
+
+from executors.storage import metadata
+from executors.storage.durable_files import sync_directory, write_atomically
+from executors.storage.file_copies import link_or_copy
+from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.store import BlobStore, metadata_path
+
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+
+class StoreOwnership:
+    """All methods block on the disk and raise OSError."""
+
+    def __init__(self, blobs: BlobStore) -> None:
+        self._blobs = blobs
+        self._owner_file = blobs.root / "cluster"
+
+    def owner(self) -> str:
+        """Return the ID of the cluster that owns the store, or an empty string if it is unknown."""
+        try:
+            return self._owner_file.read_text(encoding="utf-8", errors="replace").strip()
+        except FileNotFoundError:
+            return ""
+
+    def set_owner(self, cluster_id: str) -> None:
+        write_atomically(self._owner_file, cluster_id.encode())
+        sync_directory(self._blobs.root)
+
+    def inherit(self, previous_id: str, cluster_id: str) -> None:
+        """Record the owner before the node joins `cluster_id`. `previous_id` is the cluster in which it last ran."""
+        if not self._owner_file.exists():
+            self.set_owner(previous_id)
+        elif self.owner() == cluster_id and previous_id not in ("", cluster_id):
+            # An earlier release, which does not update the owner, has stored files for another cluster here.
+            self.set_owner("")
+
+    def write_metadata(self, digest: str, record: ArtifactMetadata) -> None:
+        """Store metadata next to a file, unless it is already there."""
+        path, content = metadata_path(self._blobs.location(digest)), metadata.encode(record)
+        if self._blobs.path(digest) is None or _read(path) == content:
+            return
+        if record.model is not None:
+            write_atomically(path, content)
+        else:
+            # Not flushed: an upgrade writes tens of thousands of these, and the next start repairs a torn one.
+            path.write_bytes(content)
+
+    def foreign(self, digests: Iterable[str], cluster_id: str) -> set[str]:
+        """Return those unlisted files that were not stored or registered under `cluster_id`."""
+        owner = self.owner()
+
+        def is_foreign(digest: str) -> bool:
+            record = _metadata_of(self._blobs.location(digest))
+            if record is not None and record.cluster_id != cluster_id:
+                return True
+            return record is None and owner != cluster_id and digest not in self._blobs.undescribed
+
+        return set(filter(is_foreign, digests))
+
+    def set_aside(self, digests: Iterable[str]) -> None:
+        """Move files and their metadata to the directory of orphans."""
+        owner, directory = self.owner(), self._blobs.orphans
+        directory.mkdir(exist_ok=True)
+        for digest in digests:
+            source, target = metadata_path(self._blobs.location(digest)), metadata_path(directory / digest)
+            # The metadata exists in both places until the file has moved, so that a crash cannot separate them.
+            if source.exists():
+                target.unlink(missing_ok=True)
+                link_or_copy(source, target)
+            elif not target.exists():
+                target.write_bytes(metadata.encode(ArtifactMetadata(owner)))
+            self._blobs.move_out(digest, directory / digest)
+        sync_directory(directory)
+        sync_directory(self._blobs.root)
+
+    def take_back(self, digests: Iterable[str]) -> None:
+        """Move orphans that the cluster now lists back into the store."""
+        for digest in digests:
+            path = self._blobs.orphans / digest
+            if self._blobs.path(digest) is None:
+                with contextlib.suppress(FileNotFoundError):  # deleted by hand since the last listing
+                    self._blobs.add_verified(path, digest)
+            # If the store already has the file, that copy is the more recently verified one.
+            self.purge([digest])
+
+    def purge(self, digests: Iterable[str]) -> None:
+        """Delete orphans and their metadata."""
+        for digest in digests:
+            path = self._blobs.orphans / self._blobs.location(digest).name
+            path.unlink(missing_ok=True)
+            metadata_path(path).unlink(missing_ok=True)
+
+    def orphans(self) -> set[str]:
+        """Return the digests of all orphans."""
+        directory = self._blobs.orphans
+        names = (path.name for path in directory.iterdir()) if directory.is_dir() else ()
+        return set(filter(_DIGEST.fullmatch, names))
+
+    def describe(self, digests: Iterable[str]) -> list[Orphan]:
+        """Return the size and metadata of those orphans that still exist."""
+        orphans = []
+        for digest in digests:
+            path = self._blobs.orphans / digest
+            record = _metadata_of(path) or ArtifactMetadata("")
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                status = path.stat()
+                file_format = "" if record.artifact else metadata.detect_format(file.read(metadata.HEAD_BYTES))
+                orphans.append(Orphan(digest, status.st_size, int(status.st_mtime * 1000), record, file_format))
+        return orphans
+
+
+def _read(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None
+
+
+def _metadata_of(file: Path) -> ArtifactMetadata | None:
+    content = _read(metadata_path(file))
+    return None if content is None else metadata.decode(content)

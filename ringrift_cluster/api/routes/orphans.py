@@ -1,0 +1,107 @@
+"""Orphans: stored files of another cluster that this cluster does not list."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from fastapi import APIRouter
+
+from executors.agent.object_store import StoreMisconfigured
+from executors.agent.orphans import OrphanHolder
+from executors.storage.store import BlobError
+from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
+from ringrift_cluster.api.feature_levels import too_early
+from ringrift_cluster.api.openapi import refuses
+from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.api.writes import commit_all, record_act
+from ringrift_cluster.protocol.base import Outcomes
+from ringrift_cluster.protocol.orphans import (
+    PAGE_FILES,
+    BucketClaim,
+    ClaimedBucket,
+    OrphanPage,
+    OrphanPurge,
+    OrphanQuery,
+    OrphanRegistration,
+    PurgedOrphans,
+)
+from ringrift_cluster.protocol.problems import Problem
+from statemachine.errors import Code
+from statemachine.replica import on_behalf
+
+router = APIRouter(tags=["sync"], route_class=ApiRoute)
+
+
+@router.get("/sync/orphans", dependencies=[READ], responses=refuses("unreachable"))
+async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
+    """List the files of other clusters that this node keeps.
+
+    Use `POST /relay/forward` to query another node. A bucket is listed by the node that audits it.
+    """
+    holder = _holder(call, query.holder or call.services.replica.status().node_id)
+    if holder is None:
+        return OrphanPage(examined=False)
+    digests = sorted(digest for digest in await holder.orphans() if digest > query.after)
+    with _bucket_errors():
+        page = await holder.describe(digests[:PAGE_FILES])
+    return OrphanPage(True, page, digests[PAGE_FILES - 1] if len(digests) > PAGE_FILES else "", holder.other_owner)
+
+
+@router.post("/sync/orphans/register", dependencies=[ADMIN])
+async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcomes:
+    """Register files of another cluster.
+
+    Each result is false if the file was already listed. The holders take the files back into their stores within
+    seconds.
+    """
+    for reason in (await too_early(call, body.files[:1])).values():
+        raise Problem(Code.INVALID, reason)
+    return await commit_all(call, body.files)
+
+
+@router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=refuses("unreachable"))
+async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
+    """Delete files of other clusters from this node or its bucket.
+
+    Files that the cluster lists are never deleted.
+    """
+    holder = _holder(call, body.holder)
+    if holder is None:
+        raise Problem(Code.NOT_FOUND, f"this node keeps no orphans for {body.holder!r}; see GET /sync/orphans")
+    await record_act(call, "purge orphans", body.holder)
+    # The node checks with its own token that the files are unlisted.
+    on_behalf.set("")
+    with _bucket_errors():
+        return PurgedOrphans(await holder.purge(body.digests))
+
+
+@router.post("/sync/bucket/claim", dependencies=[ADMIN], responses=refuses("unreachable"))
+async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBucket:
+    """Take over this node's bucket from another cluster.
+
+    The other cluster can no longer write to it. Its files are kept as orphans unless this cluster lists them.
+    """
+    node = call.services.files.orphans()
+    if node is None or node.bucket is None or node.bucket.name != body.holder:
+        raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; see its setting object_store")
+    await record_act(call, "claim bucket", body.holder)
+    with _bucket_errors():
+        await node.bucket.take_over()
+    return ClaimedBucket(body.holder)
+
+
+def _holder(call: Call, name: str) -> OrphanHolder | None:
+    node = call.services.files.orphans()
+    return node.holders().get(name) if node is not None else None
+
+
+@contextmanager
+def _bucket_errors() -> Iterator[None]:
+    try:
+        yield
+    except StoreMisconfigured as error:
+        raise Problem(Code.CONFLICT, str(error)) from None
+    except BlobError as error:
+        raise Problem("unreachable", str(error)) from None

@@ -1,0 +1,145 @@
+"""Collects the orphans of all nodes and buckets, and turns them into commands that register them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from executors.storage.metadata import ArtifactMetadata, Orphan
+from ringrift_cluster.client import Client, ClientError
+from statemachine.commands.orphans import RegisterOrphan
+from statemachine.schema.artifacts import STORE
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.peers import SSH, PeerStatus
+
+#: the order in which a model passes through its statuses between two promotions
+_LIFECYCLE = (ModelStatus.CANDIDATE, ModelStatus.REJECTED, ModelStatus.CHAMPION, ModelStatus.FORMER)
+
+
+class OrphanedFile(Struct, frozen=True):
+    """An orphan with all of its copies."""
+
+    digest: str
+    size_bytes: int
+    modified_ms: int
+    holders: tuple[str, ...]
+    metadata: ArtifactMetadata
+    file_format: str = ""
+
+    @property
+    def kind(self) -> str:
+        """The kind of the file; empty if it has no metadata."""
+        return self.metadata.artifact.kind if self.metadata.artifact else ""
+
+    @property
+    def config(self) -> str:
+        """The game config. A model that was taken over from a branch has a different one than its file."""
+        record = self.metadata.model or self.metadata.artifact
+        return record.config if record else ""
+
+
+@dataclass
+class Survey:
+    #: oldest first
+    files: list[OrphanedFile] = field(default_factory=list)
+    #: by holder: the node that manages it
+    nodes: dict[str, str] = field(default_factory=dict)
+    #: by holder: why it could not be examined
+    skipped: dict[str, str] = field(default_factory=dict)
+    #: by bucket: the other cluster that owns it
+    unclaimed: dict[str, str] = field(default_factory=dict)
+
+
+def survey(client: Client, only_holder: str = "") -> Survey:
+    """Query every node and bucket, or only one of them."""
+    result = Survey()
+    candidates: dict[str, list[str]] = {}
+    for peer in client.peers().peers:
+        buckets = [label for label in peer.facts.labels if label.startswith(STORE)]
+        for holder in (peer.peer, *buckets) if peer.role != SSH else ():
+            candidates.setdefault(holder, []).extend([peer.peer] if peer.status is not PeerStatus.DEAD else [])
+    copies: dict[str, dict[str, Orphan]] = {}
+    for holder, nodes in sorted(candidates.items()):
+        if only_holder in ("", holder):
+            for orphan in _list_holder(client, holder, sorted(nodes), result):
+                copies.setdefault(orphan.digest, {})[holder] = orphan
+    result.files = sorted(map(merge, copies.values()), key=_age)
+    return result
+
+
+def _list_holder(client: Client, holder: str, nodes: Sequence[str], result: Survey) -> list[Orphan]:
+    """List a holder through the first of `nodes` that manages it, and record that node or the failure."""
+    reason = "no live node manages it" if holder.startswith(STORE) else "the node is down"
+    for node in nodes:
+        try:
+            page = client.orphans(node, holder=holder)
+            orphans = list(page.orphans)
+            while page.next:
+                page = client.orphans(node, holder=holder, after=page.next)
+                orphans += page.orphans
+        except ClientError as error:
+            reason = str(error)
+            continue
+        if page.examined:
+            result.nodes[holder] = node
+            if page.other_owner:
+                result.unclaimed[holder] = page.other_owner
+            return orphans
+        reason = f"its files have not been examined yet; see `ringrift-node artifacts status` on {node}"
+    result.skipped[holder] = reason
+    return []
+
+
+def merge(copies: dict[str, Orphan]) -> OrphanedFile:
+    """Combine the copies of a file, given by holder. A holder that was offline may have outdated metadata."""
+
+    def recency(copy: Orphan) -> tuple[bool, int, int, int]:
+        model = copy.metadata.model
+        progress = (model.promoted_at_ms, _LIFECYCLE.index(model.status)) if model else (0, 0)
+        return (copy.metadata.artifact is not None, *progress, copy.size_bytes)
+
+    best = max(copies.values(), key=recency)
+    size_bytes = best.metadata.artifact.size_bytes if best.metadata.artifact else best.size_bytes
+    modified_ms = min(copy.modified_ms for copy in copies.values())
+    return OrphanedFile(best.digest, size_bytes, modified_ms, tuple(sorted(copies)), best.metadata, best.file_format)
+
+
+def _age(file: OrphanedFile) -> tuple[int, int, str]:
+    artifact = file.metadata.artifact
+    return (artifact.seq if artifact else 0, file.modified_ms, file.digest)
+
+
+def registrations(files: Iterable[OrphanedFile]) -> list[RegisterOrphan]:
+    """Build the commands for files with metadata. Only the latest champion of each config keeps that status."""
+    commands = []
+    champions: dict[str, tuple[int, str]] = {}
+    for file in files:
+        artifact, model = file.metadata.artifact, file.metadata.model
+        if artifact is None:
+            continue
+        command = RegisterOrphan(
+            digest=file.digest,
+            size_bytes=file.size_bytes,
+            artifact_kind=artifact.kind,
+            holders=file.holders,
+            config=file.config,
+            name=artifact.name,
+            counts=artifact.counts,
+            parent=artifact.parent,
+            version=artifact.version or "",
+            derivation=file.metadata.derivation,
+        )
+        if model is not None:
+            command = replace(command, status=model.status, generation=model.generation, kept=bool(model.kept))
+            if model.status is ModelStatus.CHAMPION:
+                champions[file.config] = max(champions.get(file.config, (0, "")), (model.promoted_at_ms, file.digest))
+        commands.append(command)
+    return [
+        replace(command, status=ModelStatus.FORMER)
+        if command.status is ModelStatus.CHAMPION and champions[command.config][1] != command.digest
+        else command
+        for command in commands
+    ]

@@ -1,0 +1,56 @@
+"""Orphans: stored files of another cluster that this cluster does not list."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+
+from ringrift_cluster.client.operations.operation import Resource, operation
+from ringrift_cluster.client.session import Flow
+from ringrift_cluster.protocol.base import Outcomes
+from ringrift_cluster.protocol.orphans import (
+    BucketClaim,
+    ClaimedBucket,
+    OrphanPage,
+    OrphanPurge,
+    OrphanRegistration,
+    PurgedOrphans,
+)
+from statemachine.commands.orphans import RegisterOrphan
+
+T = TypeVar("T")
+
+
+class OrphanOperations(Resource):
+    @operation
+    def orphans(self, node_id: str, *, holder: str = "", after: str = "") -> Flow[OrphanPage]:
+        """List a page of the files of other clusters on a node, or in the bucket `holder` that it audits."""
+        return self._relay(node_id, "/sync/orphans", OrphanPage, query=urlencode({"holder": holder, "after": after}))
+
+    @operation
+    def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
+        """Register up to 200 files of another cluster."""
+        return self.session.change("/sync/orphans/register", Outcomes, OrphanRegistration(list(files)))
+
+    @operation
+    def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:
+        """Delete up to 200 files of other clusters from a node, or from the bucket `holder` that it audits."""
+        body = OrphanPurge(holder or node_id, list(digests))
+        return self._relay(node_id, "/sync/orphans/purge", PurgedOrphans, method="POST", body=body)
+
+    @operation
+    def claim_bucket(self, node_id: str, holder: str) -> Flow[ClaimedBucket]:
+        """Take over a bucket from another cluster, through a node with access to it. No file is deleted."""
+        return self._relay(node_id, "/sync/bucket/claim", ClaimedBucket, method="POST", body=BucketClaim(holder))
+
+    def _relay(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
+        body = msgspec.json.encode({"node_id": node_id, "path": path, **request})
+        headers = {"content-type": "application/json"}
+        # The relay itself retries for a few seconds; more would only delay the report of a node that is down.
+        answer = yield from self.session.ask(
+            "POST", "/relay/forward", body=body, headers=headers, retry=False, timeout_s=30.0
+        )
+        return msgspec.json.decode(answer.body, type=kind)

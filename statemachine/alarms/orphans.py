@@ -1,0 +1,36 @@
+"""The alert about orphans: stored files of another cluster that this cluster does not list."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from statemachine.queries import REACHABLE
+from statemachine.query_results import Alarm
+from statemachine.state import State
+
+MAX_NAMED = 3
+
+
+def alarms(state: State) -> Iterator[Alarm]:
+    """Report the orphans on reachable nodes and in their buckets. O(nodes)."""
+    files = {
+        holder: count
+        for peer in state.peers.values()
+        if peer.orphans and peer.status in REACHABLE
+        for holder, count in peer.orphans.items()
+    }
+    if files:
+        yield alarm_for(files)
+
+
+def alarm_for(files: Mapping[str, int]) -> Alarm:
+    """Build the alert from the number of orphans by holder."""
+    holders = sorted(files)
+    names = ", ".join(holders[:MAX_NAMED]) + (", ..." if len(holders) > MAX_NAMED else "")
+    total = sum(files.values())
+    return Alarm.of(
+        "orphaned_files",
+        total,
+        f"{total} file {'copy' if total == 1 else 'copies'} from another cluster kept on {names}",
+        "; see `ringrift-node artifacts orphans`, then run `artifacts register` or `artifacts purge`",
+    )

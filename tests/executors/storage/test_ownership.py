@@ -1,0 +1,67 @@
+"""Which cluster owns the files of a store, across upgrades and downgrades."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from executors.jobs.state_db import StateDb
+from executors.storage.ownership import StoreOwnership
+from executors.storage.store import BlobStore, metadata_path
+from tests.executors.agent.test_node_facts import EAGER
+from tests.executors.agents import node
+from tests.executors.memory import eventually
+
+CURRENT = "memory"
+
+
+@pytest.mark.parametrize(
+    ("owner", "last_cluster", "content", "is_kept"),
+    [
+        pytest.param(None, CURRENT, None, False, id="upgraded in the same cluster"),
+        pytest.param(None, "old", None, True, id="upgraded while joining another cluster"),
+        pytest.param(None, "", None, True, id="the store was copied without the state database"),
+        pytest.param("old", CURRENT, None, True, id="killed after joining, before the files were set aside"),
+        pytest.param(CURRENT, CURRENT, None, False, id="downgraded and upgraded again"),
+        pytest.param(CURRENT, "other", None, True, id="ran in another cluster while downgraded"),
+        pytest.param(CURRENT, CURRENT, b'{"cluster_id": "old"}', True, id="copied in from another cluster"),
+        pytest.param(CURRENT, CURRENT, b'{"cluster_i', True, id="corrupt metadata"),
+        pytest.param(CURRENT, CURRENT, b'{"cluster_id": "memory", "format": 2}', True, id="a later format"),
+        pytest.param("old", "old", b'{"cluster_id": "memory"}', False, id="stored by this cluster earlier"),
+    ],
+)
+def test_an_unlisted_file_is_deleted_only_if_it_belongs_to_the_current_cluster(
+    owner: str | None, last_cluster: str, content: bytes | None, is_kept: bool, tmp_path: Path
+) -> None:
+    blobs = BlobStore(tmp_path / "artifacts")
+    digest = blobs.add(b"a model")
+    if owner is not None:
+        StoreOwnership(blobs).set_owner(owner)
+    if content is not None:
+        metadata_path(blobs.location(digest)).write_bytes(content)
+    if last_cluster:
+        state_db = StateDb(tmp_path / "ledger.sqlite")
+        state_db.belong_to(last_cluster)
+        state_db.close()
+
+    async def go() -> None:
+        async with node(tmp_path, options=EAGER, cluster_id=CURRENT):
+            await eventually(lambda: blobs.path(digest) is None and StoreOwnership(blobs).owner() == CURRENT)
+
+    asyncio.run(go())
+    assert StoreOwnership(blobs).orphans() == ({digest} if is_kept else set())
+    assert not metadata_path(blobs.location(digest)).exists()
+
+
+def test_metadata_is_deleted_with_its_file_or_after_it(tmp_path: Path) -> None:
+    blobs = BlobStore(tmp_path)
+    kept, lost = (blobs.location(blobs.add(data)) for data in (b"kept", b"lost"))
+    for file in (kept, lost):
+        metadata_path(file).write_text("{}")
+    lost.unlink()
+    blobs.sweep([], 3600)
+    assert metadata_path(lost).exists()
+    blobs.sweep([], 0)
+    assert list(tmp_path.glob("*/*.json")) == [metadata_path(kept)]
