@@ -21,7 +21,7 @@ from ringrift_cluster.cli.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.members import Member, SettingsError, parse_member
 from ringrift_cluster.raft import backup_archive
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, Contents, Manifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest, Contents
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 from statemachine.types import VoterInfo
@@ -68,7 +68,7 @@ def backup(
         raise fail("--allow-missing applies only to a backup with files; add --with-files.", EXIT_USAGE)
     # One fixed name, so that the next backup removes what a killed one has left.
     scratch = file.with_name(f"{file.name}.download")
-    draft, manifest = file.with_name(f"{file.name}.part"), Manifest()
+    draft, manifest = file.with_name(f"{file.name}.part"), BackupManifest()
     try:
         with call.connect() as client:
             head, machine = _fetch_state(client.backup(), draft)
@@ -118,7 +118,7 @@ def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMac
         raise fail(f"what arrived is no whole backup: {error}; take it again.", EXIT_UNAVAILABLE) from error
 
 
-def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> Manifest:
+def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> BackupManifest:
     """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
     from ringrift_cluster.cli import backup_files  # loads the controllers, which no other command here needs
 
@@ -138,14 +138,14 @@ def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path
     return manifest
 
 
-def _refuse_missing(manifest: Manifest) -> None:
+def _refuse_missing(manifest: BackupManifest) -> None:
     if lines := [f"  {file}: {file.error}" for file in manifest.missing if file.required]:
         advice = "Start a node that holds them, or add --allow-missing to write the backup without them."
         heading = "no backup was written, because these required files cannot be fetched:"
         raise fail("\n".join([heading, *lines, advice]), EXIT_UNAVAILABLE)
 
 
-def _warn_of_missing(manifest: Manifest) -> None:
+def _warn_of_missing(manifest: BackupManifest) -> None:
     for file in manifest.missing:
         print_text(f"warning: the backup lacks {file}: {file.error}", err=True)
 
@@ -204,7 +204,7 @@ def restore(
 
     member = one_voter(cluster, "--cluster", tls=tls)
     contents = _load(file)
-    manifest = contents.manifest or Manifest()
+    manifest = contents.manifest or BackupManifest()
 
     def add_files() -> None:
         if manifest.files:

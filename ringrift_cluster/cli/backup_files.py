@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
 from ringrift_cluster.controllers.match_plans import models_in_plans
-from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, Manifest
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest
 from statemachine import heuristics, project_versions, queries
 from statemachine.state import State
 
@@ -65,7 +65,7 @@ def _optional(state: State) -> Iterator[tuple[str, str]]:
         yield project.before, f"previous code of {name}"
 
 
-def download(client: Client, files: Sequence[BackupFile], archive: ArchiveWriter, scratch: Path) -> Manifest:
+def download(client: Client, files: Sequence[BackupFile], archive: ArchiveWriter, scratch: Path) -> BackupManifest:
     """Add the artifacts to an archive one at a time, each verified in the file `scratch` first.
 
     Raises OSError, and ClientError if the cluster cannot be reached or the token is refused.
@@ -80,4 +80,4 @@ def download(client: Client, files: Sequence[BackupFile], archive: ArchiveWriter
             archive.add(file.digest, scratch)
             included.append(file)
             scratch.unlink()
-    return Manifest(files=tuple(included), missing=tuple(missing))
+    return BackupManifest(files=tuple(included), missing=tuple(missing))

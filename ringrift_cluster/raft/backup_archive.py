@@ -49,7 +49,7 @@ class BackupFile(Struct, frozen=True, omit_defaults=True):
         return f"{self.digest[:12]} ({self.role})"
 
 
-class Manifest(Struct, frozen=True):
+class BackupManifest(Struct, frozen=True):
     """The artifacts that an archive contains, and those that could not be fetched when it was written."""
 
     format: int = FORMAT
@@ -62,7 +62,7 @@ class Contents(Struct, frozen=True):
 
     header: Header
     machine: StateMachine
-    manifest: Manifest | None = None
+    manifest: BackupManifest | None = None
 
 
 class ArchiveWriter:
@@ -75,7 +75,7 @@ class ArchiveWriter:
     def add(self, digest: str, path: Path) -> None:
         self._add_file(f"{ARTIFACTS}/{digest}", path)
 
-    def finish(self, manifest: Manifest) -> None:
+    def finish(self, manifest: BackupManifest) -> None:
         text = msgspec.json.format(msgspec.json.encode(manifest)) + b"\n"
         self._add_member(MANIFEST, len(text), io.BytesIO(text))
         self._tar.close()
@@ -108,7 +108,7 @@ def read(path: Path) -> Contents:
     return Contents(header, machine, manifest)
 
 
-def extract(path: Path, manifest: Manifest, store: BlobStore) -> None:
+def extract(path: Path, manifest: BackupManifest, store: BlobStore) -> None:
     """Copy the artifacts of an archive into a store, verifying each one. Raises SnapshotDamaged and OSError."""
     with _members(path) as member:
         for file in manifest.files:
@@ -140,14 +140,14 @@ def _members(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
         raise SnapshotDamaged(f"it is neither a snapshot nor a complete uncompressed tar archive ({error})") from error
 
 
-def _decode_manifest(text: bytes) -> Manifest:
+def _decode_manifest(text: bytes) -> BackupManifest:
     try:
         fields = msgspec.json.decode(text, type=dict[str, object])
         if (version := fields.get("format")) != FORMAT:
             raise SnapshotDamaged(f"it has archive format {version}, and this release reads {FORMAT}; upgrade it")
-        if fields.keys() != set(Manifest.__struct_fields__):
+        if fields.keys() != set(BackupManifest.__struct_fields__):
             raise SnapshotDamaged(f"its {MANIFEST} has the unexpected fields {', '.join(fields)}")
-        return msgspec.convert(fields, Manifest)
+        return msgspec.convert(fields, BackupManifest)
     except UNDECODABLE as error:
         raise SnapshotDamaged(f"its {MANIFEST} cannot be read: {error}") from error
 
