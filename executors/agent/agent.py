@@ -179,6 +179,7 @@ class Agent:
         self._adopted = asyncio.Event()
         self._ended = asyncio.Event()
         self._started = False
+        self._saved_while_leaving = False
         self._index = state_db.index
         self._last_pass_at_ms = 0
         self._start_limits = StartLimits(self.context)
@@ -250,7 +251,7 @@ class Agent:
             )
             if self.runners.tasks:
                 await asyncio.wait(self.runners.tasks.values(), timeout=longest)
-            if self.context.notice:
+            if self.context.notice or self._saved_while_leaving:
                 await _first(self.storage.replicate_within(SEND_AWAY_S), self._ended.wait())
         self._halt.set()
         await self._ended.wait()
@@ -404,7 +405,8 @@ class Agent:
         return bool(self.context.notice)
 
     def _saved(self) -> None:
-        """A checkpoint was registered. On a machine that goes it is copied to another node at once."""
+        """A checkpoint was registered. On a machine that goes it is copied at once, else before the agent stops."""
+        self._saved_while_leaving |= self._start_limits.leaving
         if self.context.notice:
             self.storage.replicate_now()
 

@@ -231,7 +231,7 @@ class AgentPart(Loop):
             )
 
     async def stop(self, order: ShutdownOrder) -> None:
-        stop_jobs = order.stop_jobs or await self._agent.is_taken_away()
+        stop_jobs = await self._agent.is_taken_away() or order.stop_jobs
         self._shutdown.jobs_left = 0 if stop_jobs else self._agent.programs()
         try:
             async with asyncio.timeout(None if stop_jobs else AGENT_STOP_S):

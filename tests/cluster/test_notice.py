@@ -111,3 +111,12 @@ def test_a_node_that_is_stopped_together_with_its_notice_saves_its_jobs_before_i
     assert first.terminate(60.0) == 0
     assert checkpoint_sent_away(cluster)
     goes_on_elsewhere(cluster, first)
+
+
+@pytest.mark.parametrize("cluster", ["3600"], indirect=True)
+def test_a_node_that_is_shut_down_with_its_jobs_uploads_their_checkpoints_first(cluster: TestCluster) -> None:
+    first = running_on(cluster)
+    first.post("/admin/shutdown", {"stop_jobs": True}).raise_for_status()
+    eventually(lambda: not first.alive, "the node to end", 60.0)
+    assert checkpoint_sent_away(cluster)
+    goes_on_elsewhere(cluster, first)
