@@ -98,7 +98,7 @@ def drop(txn: Txn, work: Work) -> None:
 def _outputs(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
     """Yield the checkpoints that the jobs of an item list, newest first, including deleted ones."""
     per_job = None if state.cluster.feature_level >= REPLICATION_LEVEL else 1
-    for number in range(work.grants, 0, -1):
-        if (job := state.jobs.get(f"{work.work}.{number}")) is not None:
-            outputs = {output.digest: output for output in job.outputs if output.kind == KIND}
-            yield from ((job, output) for output in list(outputs.values())[:per_job])
+    jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))
+    for job in filter(None, jobs):
+        outputs = {output.digest: output for output in job.outputs if output.kind == KIND}
+        yield from ((job, output) for output in list(outputs.values())[:per_job])
