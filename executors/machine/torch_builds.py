@@ -108,7 +108,8 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
         listed = " and ".join(f"{major}.{minor}" for major, minor in gpus) or "unknown"
         raise NoTorchBuildError(
             f"no build of torch {TORCH_VERSION} for {architecture} supports GPUs of compute capability {listed}; "
-            "set CUDA_VISIBLE_DEVICES to GPUs that one build supports, or to an empty value to use only the CPU"
+            "limit the node to GPUs that one build supports, or to none, with the setting `gpus` (fleet install --set "
+            "gpus=none); for an installation by hand, use CUDA_VISIBLE_DEVICES"
         )
     driver_major = int(driver_cuda.partition(".")[0])
     for build in candidates:

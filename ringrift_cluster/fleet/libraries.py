@@ -32,7 +32,7 @@ from executors.machine.torch_builds import (
 from ringrift_cluster.fleet.node_service import ServiceFailed, require_space, run, run_long, say
 
 #: The tested versions inside a wheel. Wheels of 0.3.0 and earlier do not have the file.
-PINS_FILE = "ringrift_cluster/deploy/constraints.txt"
+PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx"})
 #: Free space that an installation needs, including the downloads.
 BASE_BYTES, CPU_TORCH_BYTES, CUDA_TORCH_BYTES = 250 * 10**6, 1_500 * 10**6, 9_000 * 10**6

@@ -311,9 +311,15 @@ class Installation:
         path = self.folder / wheel
         try:
             path.write_bytes(data)
-            Environment(self.folder / "env", os.environ.get("CUDA_VISIBLE_DEVICES")).install(path, extras)
+            Environment(self.folder / "env", self._offered_gpus()).install(path, extras)
         finally:
             path.unlink(missing_ok=True)
+
+    def _offered_gpus(self) -> str | None:
+        """Return the setting `gpus` in the format of CUDA_VISIBLE_DEVICES, or None for all GPUs."""
+        setting = self._settings().get("gpus", "all")
+        text = ",".join(map(str, setting if isinstance(setting, list) else str(setting).replace(",", " ").split()))
+        return {"all": None, "none": ""}.get(text.lower(), text)
 
     def _delete_old(self, release: str) -> None:
         """Delete releases that nothing runs from, but for the newest."""

@@ -115,7 +115,6 @@ def of_commit(ref: str, checkout: Path) -> Wheel:
             raise NoWheel(f"{top} is no checkout of {PROJECT}; run this in one, or name a wheel")
         pins = Path(folder, "constraints.txt")
         if pins.exists():
-            Path(folder, PINS_FILE).parent.mkdir(exist_ok=True)
             shutil.copyfile(pins, Path(folder, PINS_FILE))
         text = init.read_text(encoding="utf-8")
         found = _VERSION.search(text)

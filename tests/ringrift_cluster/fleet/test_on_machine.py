@@ -117,6 +117,17 @@ def test_a_disk_without_room_is_named_before_anything_is_installed(
         prepare(node, wheel.of_this_code("1.0"), {"port": 1})
 
 
+@pytest.mark.parametrize(
+    ("setting", "visible"),
+    [(None, None), ("all", None), ("None", ""), ([], ""), ([0, 2], "0,2"), ("1, GPU-a", "1,GPU-a")],
+)
+def test_torch_is_chosen_for_the_gpus_that_the_node_offers(tmp_path: Path, setting: Any, visible: str | None) -> None:
+    node = Installation(str(tmp_path), "n")
+    node.folder.mkdir()
+    node._write_settings({}, {"gpus": setting})
+    assert node._offered_gpus() == visible
+
+
 def test_old_releases_go_but_not_the_one_that_runs(node: Installation) -> None:
     releases = node.folder / "releases"
     for number in range(6):
