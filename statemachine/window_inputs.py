@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from pathlib import PurePosixPath
 
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work
@@ -14,13 +13,16 @@ def games_inputs(artifacts: Mapping[str, Artifact], digests: Sequence[str]) -> t
     """Name the files of a window `games-0000.EXT` and so on, so that their names sort in the given order."""
     width = max(4, len(str(len(digests) - 1)))
     rows = [artifacts.get(digest) for digest in digests]
-    names = [row.name if row is not None else "" for row in rows]
-    # Most files of a window have the same name, and parsing a path is slow.
-    suffixes = {name: PurePosixPath(name).suffix or ".npz" for name in set(names)}
     return tuple(
-        Input(f"games-{number:0{width}d}{suffixes[name]}", digest)
-        for number, (name, digest) in enumerate(zip(names, digests, strict=True))
+        Input(f"games-{number:0{width}d}.{_extension(row.name if row is not None else '')}", digest)
+        for number, (row, digest) in enumerate(zip(rows, digests, strict=True))
     )
+
+
+def _extension(path: str) -> str:
+    """Return the extension of a file, or that of the built-in programs' files if it has none."""
+    stem, _, extension = path.rpartition("/")[2].rpartition(".")
+    return extension if stem and extension else "npz"
 
 
 def inputs_of(artifacts: Mapping[str, Artifact], work: Work) -> tuple[Input, ...]:

@@ -273,7 +273,7 @@ def test_every_metric_of_the_alerts_and_the_documents_is_offered(tmp_path: Path)
 
 @each_document
 def test_every_field_of_a_setting_that_a_document_names_exists(document: Path) -> None:
-    named = FIELD.findall(document.read_text(encoding="utf-8"))
+    named = [field for field in FIELD.findall(document.read_text(encoding="utf-8")) if field[1] != "md"]
     assert [
         f"{group}.{name}" for group, name in named if name not in setting_texts.GROUPS[group].__struct_fields__
     ] == []

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import sys
-
 from statemachine.indexes.groups import update_sorted
 from statemachine.schema.artifacts import Artifact
 from statemachine.sorted_tuples import SortedTuples
@@ -14,8 +12,7 @@ GamesEntry = tuple[int, str, str, int, bool, str]
 
 
 def _games_entry(row: Artifact) -> GamesEntry:
-    holders = sys.intern(" ".join(row.holders))
-    return row.seq, row.digest, sys.intern(row.config), row.counts.get("games", 0), not row.job, holders
+    return row.seq, row.digest, row.config, row.counts.get("games", 0), not row.job, " ".join(row.holders)
 
 
 class ArtifactIndexes:
