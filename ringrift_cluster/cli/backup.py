@@ -14,6 +14,7 @@ from msgspec import Struct
 from executors.storage.disk_errors import trouble_with
 from executors.storage.durable_files import sync_descriptor, sync_directory
 from executors.storage.store import BlobStore
+from ringrift_cluster.cli import backup_files
 from ringrift_cluster.cli.command import Argument, Option
 from ringrift_cluster.cli.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, fail, why_unusable
 from ringrift_cluster.cli.output import emit, print_text, size
@@ -120,8 +121,6 @@ def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMac
 
 def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> BackupManifest:
     """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
-    from ringrift_cluster.cli import backup_files  # loads the controllers, which no other command here needs
-
     scratch.mkdir(mode=0o700, exist_ok=True)
     snapshot, download = scratch / "state", scratch / "artifact"
     try:

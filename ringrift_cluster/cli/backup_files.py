@@ -8,9 +8,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
-from ringrift_cluster.controllers.match_plans import models_in_plans
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest
 from statemachine import heuristics, project_versions, queries
+from statemachine.artifacts import models_in_plans
 from statemachine.state import State
 
 
