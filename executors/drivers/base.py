@@ -15,7 +15,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Protocol
 
-from executors.jobs.checkpoint_snapshot import Snapshot
+from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.jobs.process_control import ProcessIdentity
 from executors.jobs.shim_client import ShimOrder
@@ -121,7 +121,7 @@ class Driver(Protocol):
         """
         ...
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> Snapshot:
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         """Pack the checkpoint of a running job into `SNAPSHOT` in its directory, unless its fingerprint is `previous`.
 
         Raises OSError.

@@ -11,7 +11,7 @@ from concurrent.futures import Executor
 from pathlib import Path
 
 from executors.jobs import job_results, process_control, shim_client
-from executors.jobs.checkpoint_snapshot import Snapshot, take_snapshot
+from executors.jobs.checkpoint_snapshot import CheckpointSnapshot, take_snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.jobs.process_control import ProcessIdentity
 from executors.jobs.shim_client import ShimOrder
@@ -104,7 +104,7 @@ class LocalDriver:
     async def collect(self, folder: Path, template: Template) -> None:
         await on_thread(self._disk, job_results.end_leftovers, folder, self.boot_id)
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> Snapshot:
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         return await on_thread(self._disk, take_snapshot, folder.path, folder.work, previous)
 
     async def checkpoint(self, folder: JobDir) -> Path | None:

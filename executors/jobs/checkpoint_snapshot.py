@@ -30,7 +30,7 @@ LOGS = (".log", ".jsonl", ".csv", ".tsv", ".lock")
 CHANGED = "the directory changed while it was copied; keep logs and other growing files out of checkpoint/"
 
 
-class Snapshot(NamedTuple):
+class CheckpointSnapshot(NamedTuple):
     """The result of one attempt to copy a checkpoint directory."""
 
     #: identifies the state of the directory; empty when there is a problem
@@ -41,13 +41,13 @@ class Snapshot(NamedTuple):
     problem: str = ""
 
 
-def take_snapshot(job_dir: Path, work: str, previous: str) -> Snapshot:
+def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot:
     """Pack a job's checkpoint into `SNAPSHOT`, unless it is empty or has the fingerprint `previous`. Blocks."""
     directory, target = (job_dir / "checkpoint").resolve(), job_dir / SNAPSHOT
     try:
         before = fingerprint(directory)
         if before in ("", previous):
-            return Snapshot(before)
+            return CheckpointSnapshot(before)
         time.sleep(QUIET_S)
         _require_complete(directory)
         _require_unchanged(directory, before)  # saves the copy of a directory that is never still
@@ -61,8 +61,8 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> Snapshot:
     except (BadCheckpoint, OSError) as error:
         with contextlib.suppress(OSError):
             target.unlink()
-        return Snapshot(problem=str(error))
-    return Snapshot(before, size_bytes)
+        return CheckpointSnapshot(problem=str(error))
+    return CheckpointSnapshot(before, size_bytes)
 
 
 def fingerprint(directory: Path) -> str:

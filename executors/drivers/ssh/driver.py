@@ -25,7 +25,7 @@ from executors.drivers.ssh.login import HostUnreachable, SshTarget
 from executors.drivers.ssh.remote.files import PACKED, Superseded
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
 from executors.jobs import job_results, shim, templates
-from executors.jobs.checkpoint_snapshot import SNAPSHOT, Snapshot
+from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
 from executors.jobs.job_dir import JobDir, ProgramContext, file_name
 from executors.jobs.job_results import NoResult
 from executors.jobs.outcome import MAX_RESULT_BYTES
@@ -397,12 +397,12 @@ class SshDriver:
             )
         return await on_thread(self._limits.disk, shim.read_record, str(folder / "exit.json"))
 
-    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> Snapshot:
+    async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         name = folder.path.name
         answer = await self._connection.call(
             "snapshot", within_s=PACK_S, name=name, work=folder.work, previous=previous
         )
-        snapshot = Snapshot(str(answer["fingerprint"]), int(answer["size_bytes"]), str(answer["problem"]))
+        snapshot = CheckpointSnapshot(str(answer["fingerprint"]), int(answer["size_bytes"]), str(answer["problem"]))
         if snapshot.size_bytes:
             await self._files.fetch(folder.path, SNAPSHOT, snapshot.size_bytes)
         return snapshot

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.steps import checkpoint_replication
-from executors.jobs.checkpoint_snapshot import Snapshot
+from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
 from statemachine import checkpoints
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
@@ -56,11 +56,11 @@ async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
     return kept(cluster)[0]
 
 
-def record_snapshots(worker: Node) -> list[Snapshot]:
+def record_snapshots(worker: Node) -> list[CheckpointSnapshot]:
     driver, snapshots = worker.agent.context.driver, []
     original = driver.snapshot_checkpoint
 
-    async def recorded(*arguments: object) -> Snapshot:
+    async def recorded(*arguments: object) -> CheckpointSnapshot:
         snapshots.append(await original(*arguments))
         return snapshots[-1]
 
