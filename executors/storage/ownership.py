@@ -92,11 +92,7 @@ class StoreOwnership:
     def take_back(self, digests: Iterable[str]) -> None:
         """Move orphans that the cluster now lists back into the store."""
         for digest in digests:
-            path = self._blobs.orphans / digest
-            if self._blobs.path(digest) is None:
-                with contextlib.suppress(FileNotFoundError):  # deleted by hand since the last listing
-                    self._blobs.add_verified(path, digest)
-            # If the store already has the file, that copy is the more recently verified one.
+            self._blobs.move_in(self._blobs.orphans / digest, digest)
             self.purge([digest])
 
     def purge(self, digests: Iterable[str]) -> None:

@@ -280,6 +280,20 @@ class BlobStore:
         metadata_path(path).unlink(missing_ok=True)
         self.undescribed.discard(digest)
 
+    def move_in(self, source: Path, digest: str) -> None:
+        """Move a file and its metadata into the store, unless the store has the file or `source` is gone.
+
+        Nothing is flushed: after a crash the file is in one of the two places.
+        """
+        final = self.location(digest)
+        final.parent.mkdir(exist_ok=True)
+        with self._names, contextlib.suppress(FileNotFoundError):
+            if not final.exists():
+                source.chmod(0o444)
+                source.replace(final)
+                self.undescribed.add(digest)
+                metadata_path(source).replace(metadata_path(final))
+
     def move_out(self, digest: str, target: Path) -> None:
         """Move a file out of the store, and delete its metadata."""
         with self._names:
