@@ -1,8 +1,12 @@
 """A provider of machines for autoscaling on any cloud that SkyPilot knows. An example: set TYPES and WHEEL to yours.
 
-    pip install skypilot && sky api login            # on every voter, as the node's user, at one server for all of them
+    python3 -m venv /opt/ringrift/sky && /opt/ringrift/sky/bin/pip install skypilot      # on every voter
+    /opt/ringrift/sky/bin/sky api login              # as the node's user, at one server for all voters
     ringrift-node settings set autoscaling '{
-      "enabled": true, "dry_run": true, "budget_cents": 500, "provider": ["python3", "/opt/ringrift/skypilot.py"]}'
+      "enabled": true, "dry_run": true, "budget_cents": 500,
+      "provider": ["/opt/ringrift/sky/bin/python", "/opt/ringrift/skypilot.py"]}'
+
+SkyPilot needs its own virtual environment: it requires older versions of click and uvicorn than the node does.
 
 A machine is a cluster of SkyPilot with one node. Log in on all voters with one service account, or as administrators:
 a voter has to see and end what another one made.
@@ -37,23 +41,44 @@ TYPES: dict[str, dict[str, Any]] = {
 }
 #: how the release gets onto a machine: a wheel that every voter has
 WHEEL = Path("/opt/ringrift/ringrift_cluster-0.4.0-py3-none-any.whl")
-#: SkyPilot's images have Python 3.10, so uv brings a newer one
+#: SkyPilot's images have Python 3.10, so uv installs a newer one. The release then installs its own libraries: the
+#: tested versions, and the build of torch that matches the driver.
 SETUP = f"""
 set -e
 test -x ~/.local/bin/uv || curl -LsSf https://astral.sh/uv/install.sh | sh
-~/.local/bin/uv venv --python 3.11 ~/node
-~/.local/bin/uv pip install --python ~/node/bin/python ~/{WHEEL.name}'[workloads]'
+test -x ~/node/bin/pip || ~/.local/bin/uv venv --seed --python 3.11 ~/node
+~/node/bin/python -m pip install --no-deps ~/{WHEEL.name}
+~/node/bin/python -m ringrift_cluster.fleet.libraries install ~/{WHEEL.name} workloads
 """
-RUN = """
-mkdir -p -m 700 ~/settings && cd ~/settings
-exec ~/node/bin/ringrift-node serve --config ~/settings/node.toml
+#: where each cloud announces that it reclaims a spot machine
+NOTICE_URLS = {
+    "AWS": "http://169.254.169.254/latest/meta-data/spot/instance-action",
+    "GCP": "http://metadata.google.internal/computeMetadata/v1/instance/preempted",
+    "Azure": "http://169.254.169.254/metadata/scheduledevents?api-version=2020-07-01",
+}
+_NOTICE_CASES = "\n".join(
+    f"""*'"{cloud}"'*) export RINGRIFT_NOTICE_URL='{url}' ;;""" for cloud, url in NOTICE_URLS.items()
+)
+#: SkyPilot chooses the cloud and names it in SKYPILOT_CLUSTER_INFO. The node is restarted as by its systemd unit.
+RUN = f"""
+mkdir -p -m 700 ~/settings && cd ~/settings || exit 1
+case "$SKYPILOT_CLUSTER_INFO" in
+{_NOTICE_CASES}
+esac
+while :; do
+    code=0
+    ~/node/bin/ringrift-node serve --config ~/settings/node.toml || code=$?
+    case $code in 0 | 2 | 70 | 130 | 143) exit $code ;; esac
+    sleep 2
+done
 """
 
 
 def machines() -> list[dict[str, str]]:
-    # Others' machines too, and without those that their cloud has taken back.
-    found = sky.get(sky.status(refresh=sky.StatusRefreshMode.AUTO, all_users=True))
-    names = [one["name"] for one in found]
+    # The refresh drops machines that their cloud has reclaimed. It queries the cloud for each spot cluster that
+    # matches, so the pattern leaves out everybody's other clusters. Another voter may have logged in as another user.
+    clusters = sky.get(sky.status(["rented-*"], refresh=sky.StatusRefreshMode.AUTO, all_users=True))
+    names = [cluster["name"] for cluster in clusters]
     return [{"name": name, "id": name} for name in names if name.startswith("rented-")]
 
 
