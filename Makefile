@@ -14,6 +14,8 @@ install = @! $(BIN)/python -m pip config list | grep -q '\.index-url=' && $(PIP)
 # PyPI has torch for x86 with CUDA alone, several gigabytes. The index of its makers also has it for the CPU.
 TORCH := $(shell sed -n 's/^torch==//p' constraints.txt)
 TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
+# On a machine with NVIDIA GPUs this installs and checks the build that matches the driver; elsewhere it does nothing.
+LIBRARIES := $(BIN)/python -m ringrift_cluster.fleet.libraries
 # On a small machine the processes of the demo share two cores: one thread each.
 export OMP_NUM_THREADS ?= 1
 # Else Python compiles the whole product at each start of a node.
@@ -32,19 +34,21 @@ EXAMPLES ?= 100
 QUICK := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
 
-.PHONY: demo test checks suite coverage lint state constraints lowest fleet scripts simulate simulate-proof nemesis nat chaos voters upgrade pythons macos fuzz bench clean help
+.PHONY: demo test checks suite coverage lint state constraints lowest fleet scripts simulate simulate-proof nemesis nat chaos voters upgrade pythons old-python macos fuzz bench clean help
 
 help: ## say what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /	/'
 
-$(DEMO): pyproject.toml constraints.txt
+$(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 	@echo "== installing into $(VENV) (once; torch is the large part)"
 	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+	@$(LIBRARIES) gpu-torch || echo "== continuing with torch for the CPU"
 	@ls -d $(VENV)/lib/*/site-packages/torch-$(TORCH)[+.]* >/dev/null 2>&1 \
 		|| $(PIP) --no-deps 'torch==$(TORCH)+cpu' 2>/dev/null \
 		|| $(PIP) --no-deps --timeout 10 --retries 1 --index-url $(TORCH_INDEX) torch==$(TORCH) 2>/dev/null \
 		|| echo "== no torch $(TORCH) for the CPU at $(TORCH_INDEX): taking PyPI's, which can be several GB (TORCH_INDEX=URL names another index)"
 	$(call install,demo)
+	@$(LIBRARIES) check-torch || echo "== jobs on GPUs will fail until that is fixed; then run make clean demo"
 	@touch $@
 
 $(STAMP): $(DEMO)
@@ -131,6 +135,9 @@ pythons: $(STAMP) ## a node and jobs on conda-forge's oldest and newest Python a
 
 macos: $(STAMP) ## the tests of the commands with the Linux-only calls removed
 	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/adoption
+
+old-python: $(STAMP) ## fleet install on a machine that has only Python 3.10; downloads: PYTHON310=/usr/bin/python3.10
+	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q tests/cluster/test_old_python.py
 
 fuzz: $(STAMP) ## hostile requests and connections, longer than make test: EXAMPLES=100
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
