@@ -138,7 +138,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (searches.SearchCancel("lr-1", "good enough"), "cancelled"),
     (searches.SearchApply(search_id="lr-1", setting="config/hex8_2p", path="training.stage.params"), {"version": 3}),
     (settings.Change(value=Raw(b'{"enabled":false}'), expected_version=1, by="cli"), {"version": 2}),
-    (settings.Removal(name="controller/watch", by="cli"), {"version": 0}),
+    (settings.SettingRemoval(name="controller/watch", by="cli"), {"version": 0}),
     (tokens.Revocation("grafana", "it was in a screenshot"), True),
     (
         tournaments.MatchGames(

@@ -32,7 +32,7 @@ class Change(Requested, frozen=True, kw_only=True):
     by: Annotated[str, Meta(max_length=256)] = ""
 
 
-class Removal(Requested, frozen=True, kw_only=True):
+class SettingRemoval(Requested, frozen=True, kw_only=True):
     """`name` is a setting controller/NAME."""
 
     name: Id

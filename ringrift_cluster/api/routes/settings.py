@@ -23,7 +23,7 @@ from ringrift_cluster.controllers.runner import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
-from ringrift_cluster.protocol.settings import Change, Removal, SettingList, SettingView
+from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
 from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
@@ -138,7 +138,7 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
 
 
 @router.post("/settings/remove", dependencies=[ADMIN])
-async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
+async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
     """Remove the setting of a controller.
 
     The controller then runs with its defaults. This also removes a misspelled name that an earlier release stored.

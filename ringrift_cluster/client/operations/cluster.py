@@ -17,7 +17,7 @@ from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 from ringrift_cluster.protocol.history import MAIN, History, HistoryQuery
 from ringrift_cluster.protocol.problems import ProblemDocument
-from ringrift_cluster.protocol.settings import Change, Removal, SettingList, SettingView
+from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
 from ringrift_cluster.protocol.status import Status
 from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Raise, Transfer, Transferred
 from statemachine.replica import ReplicaStatus
@@ -90,7 +90,7 @@ class ClusterOperations(Resource):
     @operation
     def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:
         """Remove the setting of a controller, which then runs with its defaults."""
-        return self.session.change("/settings/remove", Outcome, Removal(name=name, by=by))
+        return self.session.change("/settings/remove", Outcome, SettingRemoval(name=name, by=by))
 
     @operation
     def history(self, *series: str, begin: int = -86_400, end: int = 0, step: int = 0) -> Flow[History]:
