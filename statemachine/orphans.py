@@ -16,6 +16,8 @@ from statemachine.state import Txn
 from statemachine.types import Evidence
 
 LEVEL = 4
+#: the evidence of a former champion that serves because its config has no other champion
+STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 
 
 def report(txn: Txn, cmd: ReportOrphans) -> bool:
@@ -64,12 +66,20 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
 
 
 def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
-    """Add a model with its former status. A champion displaces only a champion that never won a gating match."""
+    """Add a model with its former status.
+
+    A champion displaces only a champion that never won a gating match, or a stand-in. A former champion becomes the
+    stand-in of a config without a champion, because the file of the last champion may be lost.
+    """
     totals = models.totals_of(txn, cmd.config)
     is_first = not txn.state.index.models.get(cmd.config)
     next_generation = totals.generations + 1
     generation = next_generation if cmd.generation is None else max(cmd.generation, 0 if is_first else next_generation)
     champion = txn.models.get(txn.state.index.champions.get(cmd.config, ""))
+    is_vacant = champion is None or champion.evidence == STAND_IN
+    is_branch = "." in cmd.config
+    stands_in = cmd.status is ModelStatus.FORMER and is_vacant and not is_branch
+    status = ModelStatus.CANDIDATE if stands_in or cmd.status is ModelStatus.CHAMPION else cmd.status
     # Champions are ordered by promotion time, and the current one must stay the latest.
     before_champion_ms = max(1, (champion.promoted_at_ms if champion is not None else txn.now_ms) - 1)
     txn.totals.put(cmd.config, replace(totals, generations=max(totals.generations, generation)))
@@ -79,11 +89,11 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
             digest=cmd.digest,
             config=cmd.config,
             generation=generation,
-            status=ModelStatus.CANDIDATE if cmd.status is ModelStatus.CHAMPION else cmd.status,
+            status=status,
             seq=txn.next_seq(),
             created_at_ms=txn.now_ms,
             parent=cmd.parent,
-            promoted_at_ms=before_champion_ms if cmd.status is ModelStatus.FORMER else 0,
+            promoted_at_ms=before_champion_ms if status is ModelStatus.FORMER else 0,
             games_seen=totals.games,
         ),
     )
@@ -91,7 +101,7 @@ def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
         txn.derivations.put(cmd.digest, replace(cmd.derivation, digest=cmd.digest))
     if cmd.kept:
         reproductions.keep(txn, KeepModel(cmd.digest, keep=True, reason="kept in its previous cluster"))
-    is_branch = "." in cmd.config
-    if cmd.status is ModelStatus.CHAMPION and not is_branch and (champion is None or models.was_first(champion)):
-        evidence = Evidence(kind="operator", note="champion of its previous cluster")
+    is_replaceable = is_vacant or (champion is not None and models.was_first(champion))
+    if stands_in or (cmd.status is ModelStatus.CHAMPION and is_replaceable and not is_branch):
+        evidence = STAND_IN if stands_in else Evidence(kind="operator", note="champion of its previous cluster")
         models.promote(txn, PromoteModel(cmd.config, cmd.digest, champion.digest if champion else "", evidence))

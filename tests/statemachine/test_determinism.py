@@ -32,7 +32,7 @@ ENTRIES = 2_000
 
 @pytest.fixture(scope="module")
 def log() -> histories.Log:
-    return history(seed=14, entries=ENTRIES)
+    return history(seed=15, entries=ENTRIES)
 
 
 @pytest.fixture(scope="module")

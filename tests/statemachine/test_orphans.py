@@ -96,3 +96,11 @@ def test_models_and_games_need_a_config(kind: str) -> None:
     cluster = cluster_with(RegisterOrphan(NEW, 9, "project", ("a",)))
     cluster.refuses(RegisterOrphan(OLD, 9, kind, ("a",)), Code.INVALID)
     assert list(cluster.state.artifacts) == [NEW]
+
+
+def test_the_latest_former_champion_stands_in_until_the_champion_is_registered() -> None:
+    cluster = cluster_with(model(OLD, status=FORMER), model(OWN, status=FORMER))
+    assert queries.champions(cluster.state, CONFIG) == [OWN, OLD]
+    assert queries.champion(cluster.state, CONFIG) == OWN
+    cluster.do(model(NEW, status=CHAMPION), model(digest_of("late"), status=FORMER))
+    assert queries.champion(cluster.state, CONFIG) == NEW
