@@ -24,7 +24,7 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     released = Counter(digest for item in affected for digest in item.reads)
     playing = artifacts.models_in_plans(state)
     for row in rows:
-        if row.kind == checkpoints.KIND:
+        if checkpoints.is_managed(state, row):
             raise Refused(Code.CONFLICT, f"artifact {row.digest} is a checkpoint; it is deleted with its work item")
         if row.digest in playing:
             raise Refused(Code.CONFLICT, f"artifact {row.digest} plays in a running tournament; cancel that first")

@@ -22,7 +22,7 @@ MAX_EXPIRED = 50
 #: Earlier releases kept exports and by-products, so these expire only after the operator has raised the level.
 OUTPUTS_LEVEL = 4
 #: kinds that never expire as the output of a step or as a by-product
-OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC, checkpoints.KIND})
+OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC})
 
 #: The names that the controllers give to jobs. An artifact keeps this name after its job has been deleted.
 _LOOP_JOB = (
@@ -49,7 +49,7 @@ def expired(state: State) -> Iterator[Expiry]:
     """Yield every artifact whose lifetime is over.
 
     An artifact expires only if a rule names it and nothing uses it. No rule names the uploads of users other than
-    games, models and code, the outputs of their own work items, or checkpoints.
+    games, models and code, the outputs of their own work items, or the checkpoints of unfinished items.
     """
     listed = {version.digest for project in state.projects().values() for version in project.versions}
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
@@ -147,6 +147,8 @@ def _loop_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
     for _, digest in reversed(state.index.artifacts[kind, key]):
         job = artifacts[digest].job
         if (match := match_job(job)) is None or digest in state.models:
+            continue
+        if checkpoints.is_managed(state, artifacts[digest]):
             continue
         if (step := match["step"]) is None:
             if job not in jobs and job not in model_jobs:

@@ -7,6 +7,7 @@ import pytest
 from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, RefuseModel
 from statemachine.commands.plans import StartPlan
 from statemachine.errors import Code
@@ -93,7 +94,11 @@ GUARDS = {
         AddGames(digest_of("x"), 9, CONFIG, "a", 1),
     ],
     "a candidate": trained("x"),
-    "a checkpoint": [RegisterArtifact(digest_of("x"), 9, "checkpoint", CONFIG, "a")],
+    "a checkpoint": [
+        item("long", "analysis"),
+        bound("long", "a"),
+        lambda cluster: SaveCheckpoint("long.1", cluster.state.jobs["long.1"].fence, digest_of("x"), 9),
+    ],
     "listed code": [RegisterArtifact(digest_of("x"), 9, PROJECT, "", "a"), project(ProjectVersion(digest_of("x")))],
     "the games of a kept model": [
         *played("x"),
@@ -117,3 +122,9 @@ def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> No
 
 def test_nothing_is_removed_if_one_file_is_unknown() -> None:
     with_games().refuses(removal("old", "x"), Code.NOT_FOUND)
+
+
+def test_an_upload_of_the_kind_checkpoint_is_an_ordinary_file() -> None:
+    cluster = with_games()
+    cluster.do(RegisterArtifact(digest_of("x"), 9, "checkpoint", CONFIG, "a"))
+    assert cluster.do(removal("x"))["removed"] == [digest_of("x")]

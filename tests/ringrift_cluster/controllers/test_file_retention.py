@@ -10,6 +10,7 @@ from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, For
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.project_versions import PROJECT, ProjectVersion
@@ -224,4 +225,14 @@ def test_uploads_and_outputs_of_the_items_of_users_never_expire(kind: str) -> No
         cluster.do(*ran(item(name, "export"), outputs=(output(name, kind),)))
     cluster.do(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
     cluster.after(62_000, beating=("a",))
+    assert forgotten(cluster) == []
+
+
+def test_the_checkpoints_of_an_unfinished_step_never_expire() -> None:
+    cluster = playing()
+    for number in range(2):
+        name = f"training-{CONFIG}-g{number + 1}-0-export"
+        cluster.do(item(name, "export"), bound(name, "a"))
+        job = cluster.state.jobs[f"{name}.1"]
+        cluster.do(SaveCheckpoint(job.job, job.fence, digest_of(name), 9))
     assert forgotten(cluster) == []
