@@ -53,7 +53,7 @@ def _read_pins(wheel: zipfile.ZipFile) -> str:
     return wheel.read(PINS_FILE).decode() if PINS_FILE in wheel.namelist() else ""
 
 
-class Environment:
+class VirtualEnvironment:
     """A virtual environment. Its methods raise ServiceFailed."""
 
     def __init__(self, path: Path, visible_gpus: str | None, report: Callable[[str], None] = say) -> None:
@@ -171,7 +171,7 @@ def _main(arguments: list[str]) -> None:
     def report(line: str) -> None:
         sys.stderr.write(f"{line}\n")
 
-    environment = Environment(Path(sys.prefix), os.environ.get("CUDA_VISIBLE_DEVICES"), report)
+    environment = VirtualEnvironment(Path(sys.prefix), os.environ.get("CUDA_VISIBLE_DEVICES"), report)
     match arguments:
         case ["install", wheel, *extras]:
             environment.install(Path(wheel), ",".join(extras))

@@ -35,7 +35,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from ringrift_cluster.fleet.libraries import Environment
+from ringrift_cluster.fleet.libraries import VirtualEnvironment
 from ringrift_cluster.fleet.node_service import (
     Service,
     ServiceFailed,
@@ -311,7 +311,7 @@ class Installation:
         path = self.folder / wheel
         try:
             path.write_bytes(data)
-            Environment(self.folder / "env", self._offered_gpus()).install(path, extras)
+            VirtualEnvironment(self.folder / "env", self._offered_gpus()).install(path, extras)
         finally:
             path.unlink(missing_ok=True)
 

@@ -18,7 +18,7 @@ import pytest
 from executors.machine import torch_builds
 from executors.machine.torch_builds import TORCH_VERSION
 from ringrift_cluster.fleet import libraries, private_python, wheel
-from ringrift_cluster.fleet.libraries import PINS_FILE, Environment
+from ringrift_cluster.fleet.libraries import PINS_FILE, VirtualEnvironment
 from ringrift_cluster.fleet.node_service import ServiceFailed
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
@@ -75,7 +75,7 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_torch_follows_the_driver(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def install(driver: str, *gpus: str, visible: str | None = None, extras: str = "") -> set[str]:
         simulate_nvidia_smi(tmp_path / "bin", driver, *gpus)
-        Environment(tmp_path / "env", visible, lambda line: None).install(release, extras)
+        VirtualEnvironment(tmp_path / "env", visible, lambda line: None).install(release, extras)
         names = {path.stem for path in tmp_path.glob("env/lib/*/site-packages/*.dist-info")}
         assert "nvidia_ml_py-1" in names
         return {name for name in names if name.startswith(("torch", "nvidia_cudnn"))}
@@ -101,7 +101,7 @@ def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
     simulate_nvidia_smi(tmp_path / "bin", "570.148", gpu)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_bytes))
     with pytest.raises(ServiceFailed, match=message):
-        Environment(tmp_path / "env", None).install(release, "workloads")
+        VirtualEnvironment(tmp_path / "env", None).install(release, "workloads")
     assert not (tmp_path / "env").exists()
 
 
