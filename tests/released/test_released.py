@@ -35,7 +35,8 @@ def release(request):
 @pytest.fixture
 def data(release, tmp_path):
     with tarfile.open(release / "data.tar.xz") as packed:
-        packed.extractall(tmp_path, filter="data")
+        # Python before 3.11.4 has no extraction filters; later versions warn if none is given.
+        packed.extractall(tmp_path, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
     return tmp_path
 
 
