@@ -15,7 +15,7 @@ import pytest
 from executors.agent import shown_games
 from executors.jobs import file_counts, game_copies, outcome, positions, search_messages, textfiles, turns
 from ringrift_cluster.adoption import project
-from ringrift_cluster.fleet.provider import Provider, ProviderFailed
+from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
 from statemachine.errors import UNDECODABLE
 from statemachine.program_templates import Template
 

@@ -30,9 +30,9 @@ from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.api.trials import TemplateTrial
+from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.config.members import urls_in_log
 from ringrift_cluster.connections.cross_site import Names
-from ringrift_cluster.controllers.autoscaling import ScalingDecision
 from ringrift_cluster.monitoring.alarms import KnownWorries
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.monitoring.kept import Kept

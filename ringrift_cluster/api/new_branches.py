@@ -13,9 +13,9 @@ from executors.jobs.near_names import known_names
 from executors.jobs.templates import seed_of
 from ringrift_cluster.api import versions
 from ringrift_cluster.api.reads import unknown_config
-from ringrift_cluster.controllers import queued_items
-from ringrift_cluster.controllers.branch_readings import HOUR_MS
-from ringrift_cluster.controllers.population_rules import first_values, varied_setting
+from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
+from ringrift_cluster.controllers.experiments.population_rules import first_values, varied_setting
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.branches import LEAST_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
@@ -140,7 +140,7 @@ def _changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, s
     for unknown in sorted(after - before - state.templates().keys()):
         text = f"no setting template/{unknown} exists{known_names(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
-    if why := queued_items.stage_problem(state, changed):
+    if why := work_defaults.stage_problem(state, changed):
         raise Problem(Code.INVALID, why)
     return found
 

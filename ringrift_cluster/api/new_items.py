@@ -12,7 +12,7 @@ from executors.jobs import templates
 from executors.jobs.near_names import known_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.controllers import queued_items
+from ringrift_cluster.controllers import work_defaults
 from ringrift_cluster.controllers.work_items import taking
 from ringrift_cluster.protocol.base import View, as_text
 from ringrift_cluster.protocol.problems import Problem
@@ -101,7 +101,7 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
 
 def completed(state: State | None, command: AddWork) -> AddWork:
     """The item with what it does not say and its config does: template, parameters, needs and model."""
-    return command if state is None else queued_items.complete(state, command)
+    return command if state is None else work_defaults.complete(state, command)
 
 
 def in_order(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
@@ -154,14 +154,14 @@ def misfit(state: State, command: AddWork) -> str:
     if template is None:
         return f"no setting template/{name} exists{known_names(name, state.templates())}"
     every = ", ".join(sorted(templates.parameters(template)))
-    missing = templates.missing(template, command, queued_items.inputs_of(command))
+    missing = templates.missing(template, command, work_defaults.inputs_of(command))
     if missing == ["model"] and state.config(command.config) is not None:
         said = "add the item again once `ringrift-node models` shows one"
         return f"{command.config} has no model yet, which the template {name!r} reads; {said}"
     if missing:
         asked = " and ".join(f"{{{name}}}" for name in missing)
         return f"template {name!r} asks for {asked}, which the item does not give; it reads {every}"
-    return queued_items.unplayed(state, name, command.params)
+    return work_defaults.unplayed(state, name, command.params)
 
 
 class Notes:
@@ -189,7 +189,7 @@ class Notes:
         # At feature level 3 it would have been refused.
         said = [f"it waits for {name!r}, which does not exist" for name in missing[:1]]
         if not command.template:
-            said.append(queued_items.left_to_workers(state, command))
+            said.append(work_defaults.left_to_workers(state, command))
         template = state.template(command.template)
         if template is not None:
             names = templates.parameters(template)
@@ -197,4 +197,4 @@ class Notes:
             for name in [one for one in command.params if one not in names.union(templates.BUILT_IN)][:MOST_NAMED]:
                 known = known_names(name, sorted(names))
                 said.append(f"template {command.template!r} does not name {name}, which is in spec.json alone{known}")
-        return "; ".join([*said, *queued_items.unknown_words(state, command)])
+        return "; ".join([*said, *work_defaults.unknown_words(state, command)])

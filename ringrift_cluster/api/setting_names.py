@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from msgspec import Struct
 
 from executors.jobs.near_names import similar
-from ringrift_cluster.controllers.runner import POLICIES
+from ringrift_cluster.controllers.manager import POLICIES
 from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.state import State

@@ -10,7 +10,7 @@ import msgspec
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.errors import rejection_problem
 from ringrift_cluster.api.feature_levels import too_early
-from ringrift_cluster.controllers.heartbeat_batches import batches
+from ringrift_cluster.controllers.health.heartbeat_batches import batches
 from ringrift_cluster.protocol.base import Outcome, Outcomes, Settled
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER

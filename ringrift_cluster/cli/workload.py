@@ -33,7 +33,7 @@ from ringrift_cluster.cli.output import emit, emit_json, pairs, print_text
 from ringrift_cluster.cli.project_update import update
 from ringrift_cluster.cli.table import Printable, Table
 from ringrift_cluster.cli.versions import use, versions
-from ringrift_cluster.controllers.queued_items import renamed
+from ringrift_cluster.controllers.work_defaults import renamed
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
 from statemachine import setting_texts

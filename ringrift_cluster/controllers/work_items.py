@@ -12,7 +12,6 @@ from statemachine import queries
 from statemachine.commands.work import AddWork, AddWork2
 from statemachine.game_configs import ParamsByGames, Stage
 from statemachine.schema.artifacts import HEURISTIC
-from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import Input, Take
@@ -154,24 +153,3 @@ def taking(command: AddWork, *takes: Take) -> AddWork2:
     own = command.takes if isinstance(command, AddWork2) else ()
     depends_on = tuple(dict.fromkeys((*command.depends_on, *(take.work for take in takes))))
     return AddWork2(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*own, *takes)})
-
-
-def placeholder_job(state: State, row: Work, peer: str, gpus: tuple[str, ...]) -> Job:
-    """A job for a planned placement, so that the rest of the pass counts what it takes."""
-    return Job(
-        job="",
-        work=row.work,
-        work_type=row.spec.work_type,
-        config=row.spec.config,
-        peer=peer,
-        incarnation=0,
-        fence=0,
-        desired=Desired.RUN,
-        actual=Actual.PENDING,
-        granted_at_ms=state.now_ms,
-        lease_ms=1,
-        renewed_at_ms=0,
-        needs=state.needs_of(row.spec),
-        timeout_ms=1,
-        gpus=gpus,
-    )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.late_work import late_work
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.monitoring.kept import Kept
+from ringrift_cluster.monitoring.late_work import late_work
 from statemachine.alarms import current, idle_gpus
 from statemachine.query_results import Alarm, Why
 from statemachine.state import State

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ringrift_cluster.controllers.branch_readings import Pool
+from ringrift_cluster.controllers.experiments.branch_results import Pool
 from statemachine.matches.elo import PINNED, models_among, rankings
 from statemachine.matches.tallies import ConfigResults
 from statemachine.query_results import Ranking

@@ -22,12 +22,12 @@ from executors.agent.object_store import StoreMisconfigured, check_config
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.context import Files, NodeLinks, Process, Services
 from ringrift_cluster.api.unjoined import answer_while_waiting
+from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
 from ringrift_cluster.config.derived_config import NodeConfig
 from ringrift_cluster.connections.cross_site import names_of
-from ringrift_cluster.controllers.heartbeat_batches import HeartbeatCollector
-from ringrift_cluster.controllers.runner import Controllers
+from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
+from ringrift_cluster.controllers.manager import Controllers
 from ringrift_cluster.fleet.inventory import cluster_entries
-from ringrift_cluster.fleet.scaling import Autoscaler, ClusterAccess
 from ringrift_cluster.monitoring.alarm_webhook import Alerts
 from ringrift_cluster.node import credentials, interpreter_tuning
 from ringrift_cluster.node.divergence_check import DivergenceCheck

@@ -24,9 +24,9 @@ from executors.jobs.state_db import StateDbError
 from executors.storage.disk_errors import trouble_behind
 from ringrift_cluster.api.context import Services, ShutdownOrder
 from ringrift_cluster.api.server import http_server
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.connections.limits import ConnectionLimits, Connections, with_room_for_files
 from ringrift_cluster.connections.voters import VoterConnection
-from ringrift_cluster.fleet.scaling import Autoscaler
 from ringrift_cluster.monitoring.history_recorder import HistoryRecorder
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.node.lifecycle import EXIT_SETUP, LoopMonitor, NodeShutdown

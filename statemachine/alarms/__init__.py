@@ -7,7 +7,7 @@ deviations       nodes whose results do not fit those of others
 copies           last copies on leaving nodes, and under-replicated models
 rented_machines  machines that nobody knows, do not end, or get no node
 
-Those about work that waits are in `ringrift_cluster/controllers/late_work.py`, warnings of what the figures of the last
+Those about work that waits are in `ringrift_cluster/monitoring/late_work.py`, warnings of what the figures of the last
 days lead to in `ringrift_cluster/monitoring/trends.py`, and all together in `ringrift_cluster/monitoring/alarms.py`.
 """
 

@@ -60,3 +60,7 @@ def failed_validation(state: State, config: str, digest: str) -> Work | None:
         return None
     played = [row for row in validations(state, config, digest)[0] if row.finished_at_ms]
     return played[-1] if played and played[-1].status is WorkStatus.FAILED else None
+
+
+#: how its evaluations begin
+CALIBRATION_PREFIX = "equal-"

@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.runner import POLICIES
-from ringrift_cluster.controllers.target_elo import fit_inputs
+from ringrift_cluster.controllers.evaluation.target_elo import fit_inputs
+from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.alarms import all_alarms
 from statemachine import setting_texts
 from statemachine.commands import Command, encode_command

@@ -24,7 +24,7 @@ from random import Random
 from statistics import fmean, stdev
 
 from executors.workloads import games, players
-from ringrift_cluster.controllers.learning_comparison import LAST_PART, compare_settings, number_of_run
+from ringrift_cluster.controllers.experiments.comparison import LAST_PART, compare_settings, number_of_run
 from tests.bench import matches, strength
 
 MINUTES = 10

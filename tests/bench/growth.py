@@ -26,7 +26,7 @@ from executors.jobs.logs import Logs
 from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Files, Process, Services
-from ringrift_cluster.controllers.runner import POLICIES
+from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.figures import figures
 from ringrift_cluster.protocol.status import AgentStatus
 from statemachine.alarms.current import alarms

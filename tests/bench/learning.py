@@ -25,7 +25,8 @@ from executors.workloads.modelfile import NetSpec
 from executors.workloads.shards import Positions
 from executors.workloads.window import Window
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES, Sizes, game_config
-from ringrift_cluster.controllers.training import schedule, window_games
+from ringrift_cluster.controllers.training.train import schedule
+from ringrift_cluster.controllers.training.window import window_games
 from statemachine.schema.figures import Totals
 from statemachine.types import Needs
 from tests.bench import strength

@@ -22,7 +22,7 @@ import httpx
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.runner import Controllers
+from ringrift_cluster.controllers.manager import Controllers
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork

@@ -19,7 +19,7 @@ from random import Random
 from statistics import fmean
 
 from executors.workloads.shards import Positions
-from ringrift_cluster.controllers.population_rules import (
+from ringrift_cluster.controllers.experiments.population_rules import (
     first_values,
     games_of_round,
     replacement,

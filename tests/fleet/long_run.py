@@ -8,8 +8,8 @@ import timeit
 from collections.abc import Iterator
 from typing import Any
 
-from ringrift_cluster.controllers.file_retention import expire_artifacts
-from ringrift_cluster.controllers.training import window_games
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.controllers.training.window import window_games
 from statemachine.schema.jobs import Job
 from tests.fleet.simulation import Simulation, read
 

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
-from ringrift_cluster.controllers.gpu_power import gpu_power
+from ringrift_cluster.scheduler.gpu_performance import gpu_power
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob

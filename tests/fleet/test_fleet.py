@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.gpu_sharing import most_jobs
+from ringrift_cluster.scheduler.gpu_sharing import most_jobs
 from tests.fleet.simulation import Simulation, read
 
 

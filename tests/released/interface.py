@@ -32,11 +32,11 @@ from executors.storage.store import BlobStore
 from ringrift_cluster import client
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import AgentStatus, Files, Process, Services
+from ringrift_cluster.autoscaler.runner import Autoscaler
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.connections.limits import Connections
-from ringrift_cluster.fleet.scaling import Autoscaler
 from ringrift_cluster.node.lifecycle import LoopMonitor
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.security.tls import Tls

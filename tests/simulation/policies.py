@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 
-from ringrift_cluster.controllers.runner import Controllers
+from ringrift_cluster.controllers.manager import Controllers
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import Command
 from tests.simulation.loop import Clock

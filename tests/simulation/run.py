@@ -17,7 +17,7 @@ from unittest.mock import patch
 
 import anyio.to_thread
 
-from ringrift_cluster.controllers import runner
+from ringrift_cluster.controllers import manager
 from ringrift_cluster.raft import pysyncobj_adapter
 from ringrift_cluster.raft.pysyncobj_adapter import environment
 from statemachine import state
@@ -152,8 +152,8 @@ def _scaled_down() -> Iterator[None]:
         # One append holds a few entries, so that what a voter misses arrives in several.
         patch.object(pysyncobj_adapter, "APPEND_BYTES", 8 * 1024),
         # A look of a controller takes the simulation's time; a few a second show all that matters.
-        patch.object(runner, "MIN_PAUSE_S", 0.3),
-        patch.object(runner, "BATCH", 4),
+        patch.object(manager, "MIN_PAUSE_S", 0.3),
+        patch.object(manager, "BATCH", 4),
         # Snapshots are written of tables that go on meanwhile, and of lists.
         patch.object(state, "LONG_TABLE", 5),
         patch.object(state, "MAX_WRITES", 3),

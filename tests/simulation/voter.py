@@ -11,7 +11,7 @@ from typing import cast
 
 import httpx
 
-from ringrift_cluster.controllers.runner import Controllers
+from ringrift_cluster.controllers.manager import Controllers
 from ringrift_cluster.raft.errors import DiskFailed, DiskLost, Removed
 from ringrift_cluster.raft.event_loop import ConsensusThread
 from ringrift_cluster.raft.messages import Hello, Message, Raft, Welcome

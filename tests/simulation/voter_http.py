@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 import msgspec
 
 from ringrift_cluster.connections import voters
-from ringrift_cluster.controllers.heartbeat_batches import HeartbeatCollector
+from ringrift_cluster.controllers.health.heartbeat_batches import HeartbeatCollector
 from ringrift_cluster.protocol.problems import TABLE, Problem, as_problem, problem_document
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from ringrift_cluster.replication import protocol

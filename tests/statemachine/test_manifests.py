@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from statemachine import queries
 from statemachine.alarms.current import alarms
 from statemachine.artifacts import file_of, manifests

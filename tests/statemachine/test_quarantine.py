@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from statemachine import quarantine
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, FailJob, StopJob

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 from msgspec import UNSET
 
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from statemachine import setting_texts
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.jobs import RestartJob, StopJob

@@ -5,19 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from ringrift_cluster.config import settings_profiles
-from ringrift_cluster.controllers.branches import end_branches
-from ringrift_cluster.controllers.champion_watch import watch_champions
-from ringrift_cluster.controllers.file_retention import expire_artifacts
-from ringrift_cluster.controllers.heuristics import try_weights
-from ringrift_cluster.controllers.match_plans import play_plans
-from ringrift_cluster.controllers.placement import place_work, preempt_selfplay
-from ringrift_cluster.controllers.populations import run_populations
-from ringrift_cluster.controllers.promotion import run_gauntlets
-from ringrift_cluster.controllers.ratings import rate_champions
-from ringrift_cluster.controllers.searches import run_searches
-from ringrift_cluster.controllers.selfplay import queue_selfplay
-from ringrift_cluster.controllers.training import queue_training
-from ringrift_cluster.controllers.validation import validate_models
+from ringrift_cluster.controllers.evaluation.match_plans import play_plans
+from ringrift_cluster.controllers.evaluation.ratings import rate_champions
+from ringrift_cluster.controllers.experiments.branches import end_branches
+from ringrift_cluster.controllers.experiments.heuristics import try_weights
+from ringrift_cluster.controllers.experiments.populations import run_populations
+from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.controllers.training.rollback import watch_champions
+from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.preemption import preempt_selfplay
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.controllers.population_rules import first_values, varied_setting
+from ringrift_cluster.controllers.experiments.population_rules import first_values, varied_setting
 from statemachine import queries, setting_texts
 from statemachine.commands import Command
 from statemachine.commands.branches import BranchSpec

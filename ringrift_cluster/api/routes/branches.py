@@ -13,8 +13,8 @@ from ringrift_cluster.api.new_branches import population_of, specs_of
 from ringrift_cluster.api.reads import page_of, read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, commit_all
-from ringrift_cluster.controllers import population_history
-from ringrift_cluster.controllers.branch_readings import (
+from ringrift_cluster.controllers.experiments import population_history
+from ringrift_cluster.controllers.experiments.branch_results import (
     HOUR_MS,
     Family,
     Pool,

@@ -8,7 +8,7 @@ from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, Current
 from ringrift_cluster.api.reads import asked_configs, read_each
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit
-from ringrift_cluster.controllers.branch_readings import HOUR_MS
+from ringrift_cluster.controllers.experiments.branch_results import HOUR_MS
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding

@@ -11,8 +11,8 @@ from ringrift_cluster.api.players import Roster, short_names
 from ringrift_cluster.api.reads import check_status, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, id_of, record_act
-from ringrift_cluster.controllers import calibration
-from ringrift_cluster.controllers.gauntlets import new_test
+from ringrift_cluster.controllers.evaluation import calibration
+from ringrift_cluster.controllers.evaluation.gauntlets import new_test
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness

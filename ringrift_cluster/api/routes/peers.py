@@ -10,7 +10,7 @@ from ringrift_cluster.api.openapi import refuses
 from ringrift_cluster.api.reads import check_status, page_of, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.protocol.base import Outcome, View, answer_from
 from ringrift_cluster.protocol.peers import (
     DrainedGpu,

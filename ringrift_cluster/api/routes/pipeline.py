@@ -9,8 +9,8 @@ from fastapi import APIRouter
 from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_each
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.controllers.idle_stages import idle_stage
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.pipeline import idle_stage
+from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
 from statemachine import queries

@@ -12,11 +12,7 @@ from executors.jobs import engine_modes
 from executors.jobs.templates import board_of
 from ringrift_cluster.api.dependencies import READ, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.controllers.curriculum import LearningProgress, progress
-from ringrift_cluster.controllers.gpu_sharing import most_jobs, target_jobs
-from ringrift_cluster.controllers.placement_nodes import nodes_of
-from ringrift_cluster.controllers.priorities import Balance, Claims, Priority, Running, parts, priorities
-from ringrift_cluster.controllers.schedule_answers import ranked_nodes
+from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.schedule import (
     ConfigShare,
@@ -28,6 +24,10 @@ from ringrift_cluster.protocol.schedule import (
     OfWork,
     Schedule,
 )
+from ringrift_cluster.scheduler.curriculum import LearningProgress, progress
+from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
+from ringrift_cluster.scheduler.gpu_sharing import most_jobs, target_jobs
+from ringrift_cluster.scheduler.node_cache import nodes_of
 from statemachine import speeds
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.matches.elo import target_reached

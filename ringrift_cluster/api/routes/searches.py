@@ -17,9 +17,9 @@ from ringrift_cluster.api.new_items import completed, misfits, to_command
 from ringrift_cluster.api.reads import page_of, read_state, unknown_config
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, id_of
-from ringrift_cluster.controllers.evaluations import group_games
-from ringrift_cluster.controllers.heuristics import evaluation_of
-from ringrift_cluster.controllers.searches import SCORE, file_item, params_of
+from ringrift_cluster.controllers.evaluation.pairings import group_games
+from ringrift_cluster.controllers.experiments.heuristics import evaluation_of
+from ringrift_cluster.controllers.experiments.searches import SCORE, file_item, params_of
 from ringrift_cluster.protocol.base import Outcome, answer_from, as_text
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.ranges import dimension

@@ -18,8 +18,8 @@ from ringrift_cluster.api.feature_levels import level_sentence
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once
-from ringrift_cluster.controllers import queued_items
-from ringrift_cluster.controllers.runner import POLICIES
+from ringrift_cluster.controllers import work_defaults
+from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
@@ -125,7 +125,7 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
     if isinstance(decoded, GameConfig):
         config = decoded
-        if why := await read_state(call, lambda state: queued_items.stage_problem(state, config)):
+        if why := await read_state(call, lambda state: work_defaults.stage_problem(state, config)):
             raise Problem(Code.INVALID, f"setting {name}: {why}")
     if isinstance(decoded, ProjectVersions):
         project, listed = name.partition("/")[2], decoded

@@ -26,7 +26,7 @@ from ringrift_cluster.api.players import short_names
 from ringrift_cluster.api.reads import check_status, page_of, read_state, split_commas
 from ringrift_cluster.api.routing import ApiRoute, DecodedBy
 from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once, id_of, propose
-from ringrift_cluster.controllers.reasons import Reasons
+from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.work import (

@@ -15,7 +15,7 @@ from executors.workloads import devices, evaluation, games, net, selfplay, train
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.modelfile import NetSpec
 from executors.workloads.window import Window
-from ringrift_cluster.controllers.match_plans import CANNOT_PLAY
+from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from tests.executors.jobs.test_outcome import PLAIN, code, work
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions

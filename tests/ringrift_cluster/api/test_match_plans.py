@@ -11,7 +11,7 @@ import pytest
 from executors.jobs import version_players
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.config.settings_profiles import templates
-from ringrift_cluster.controllers.match_plans import play_plans
+from ringrift_cluster.controllers.evaluation.match_plans import play_plans
 from statemachine import setting_texts
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.branches import BranchSpec, StartBranches

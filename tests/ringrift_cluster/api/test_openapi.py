@@ -83,7 +83,7 @@ EXPECTED = {
     "GET /relay/channel": 400,
     "POST /relay/answers/{answer_id}": 404,
     "POST /workload/try": 404,
-    # Nobody decides about machines here: tests/ringrift_cluster/fleet/test_scaling.py
+    # Nobody decides about machines here: tests/ringrift_cluster/autoscaler/test_runner.py
     "GET /autoscale/recommendations": 503,
     # What changes voters needs real ones: tests/cluster/test_voters.py
     "POST /admin/voters/add": 404,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ringrift_cluster.api.routes.pipeline import pipeline
-from ringrift_cluster.controllers.reasons import Reasons
-from ringrift_cluster.controllers.training import queue_training
+from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.diagnostics.why import Reasons
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel

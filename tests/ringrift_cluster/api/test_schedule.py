@@ -8,7 +8,7 @@ import pytest
 
 from ringrift_cluster.api.routes.schedule import schedule_of
 from ringrift_cluster.cli.schedule import _lines
-from ringrift_cluster.controllers.curriculum import progress
+from ringrift_cluster.scheduler.curriculum import progress
 from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.fleet import Fleet

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from ringrift_cluster.controllers.runner import POLICIES
+from ringrift_cluster.controllers.manager import POLICIES
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica

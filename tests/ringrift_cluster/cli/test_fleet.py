@@ -12,12 +12,12 @@ import pytest
 from click.testing import CliRunner
 
 from ringrift_cluster.api.app import create_app
+from ringrift_cluster.autoscaler.costs import RentalCosts
+from ringrift_cluster.autoscaler.policy import ScalingDecision
 from ringrift_cluster.cli import fleet_install
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.fleet_install import place_of
 from ringrift_cluster.cli.fleet_update import outcome_of
-from ringrift_cluster.controllers.autoscaling import ScalingDecision
-from ringrift_cluster.controllers.rentals import RentalCosts
 from ringrift_cluster.fleet.inventory import known_at
 from ringrift_cluster.fleet.ssh import Access
 from ringrift_cluster.fleet.update import Update, UpdateOutcome

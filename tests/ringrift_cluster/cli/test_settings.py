@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ringrift_cluster.fleet.scaling import OFF
+from ringrift_cluster.autoscaler.runner import OFF
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.cli.calls import UPGRADED

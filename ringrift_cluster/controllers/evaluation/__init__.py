@@ -1,0 +1,1 @@
+"""Queues evaluation jobs: gating matches, tournaments, A/B tests, rating matches and audits."""

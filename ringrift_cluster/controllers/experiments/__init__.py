@@ -1,0 +1,1 @@
+"""Experiment branches, population-based training and parameter searches."""

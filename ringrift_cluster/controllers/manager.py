@@ -1,0 +1,270 @@
+"""`Controllers`: runs each policy on the leader: read the state, decide, propose, wait for the next change.
+
+The state machine checks the commands again, so a second leader for a moment or a view that is a little old leads to a
+refusal and to no harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from functools import partial
+from urllib.parse import quote
+
+import httpx
+
+from ringrift_cluster.connections.probe import node_answers
+from ringrift_cluster.controllers.evaluation import target_elo
+from ringrift_cluster.controllers.evaluation.audits import repeat_evaluations
+from ringrift_cluster.controllers.evaluation.match_plans import play_plans
+from ringrift_cluster.controllers.evaluation.ratings import rate_champions
+from ringrift_cluster.controllers.experiments.branches import end_branches
+from ringrift_cluster.controllers.experiments.heuristics import try_weights
+from ringrift_cluster.controllers.experiments.populations import run_populations
+from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.controllers.health import suspect_probes
+from ringrift_cluster.controllers.health.faults import release_held_nodes, stop_hung_jobs
+from ringrift_cluster.controllers.health.heartbeat_batches import batches
+from ringrift_cluster.controllers.health.suspect_probes import Suspect
+from ringrift_cluster.controllers.training.promotion import run_gauntlets
+from ringrift_cluster.controllers.training.rollback import watch_champions
+from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.preemption import preempt_selfplay
+from ringrift_cluster.supervise import TaskReport, supervise
+from statemachine.commands import Command, command_problem, encode_command, kind_of
+from statemachine.commands.base import MAX_COMMAND_BYTES
+from statemachine.commands.peers import VouchForPeer
+from statemachine.errors import Code, Rejected
+from statemachine.replica import Replica, ReplicaError
+from statemachine.state import State
+
+log = logging.getLogger("ringrift.controllers")
+
+Policy = Callable[[State], list[Command]]
+
+#: name in the settings (controller/NAME) to the policy and the longest pause between two runs
+POLICIES: Mapping[str, tuple[Policy, float]] = {
+    "population": (queue_selfplay, 5.0),
+    "placement": (place_work, 1.0),
+    "yielding": (preempt_selfplay, 5.0),
+    "training": (queue_training, 5.0),
+    "validation": (validate_models, 5.0),
+    "promotion": (run_gauntlets, 5.0),
+    "watch": (watch_champions, 5.0),
+    "rating": (rate_champions, 10.0),
+    "plans": (play_plans, 5.0),
+    "retention": (expire_artifacts, 60.0),
+    "hung": (stop_hung_jobs, 10.0),
+    "holds": (release_held_nodes, 5.0),
+    "searches": (run_searches, 5.0),
+    "heuristics": (try_weights, 5.0),
+    "audits": (repeat_evaluations, 30.0),
+    "branches": (end_branches, 5.0),
+    #: `population` keeps a stock of selfplay
+    "branch_populations": (run_populations, 5.0),
+}
+#: the policies that go on while the cluster is paused; the others decide nothing then
+IN_PAUSES = frozenset({"holds"})
+#: commands and bytes in one proposal; an entry holds twice the bytes
+BATCH = 64
+BATCH_BYTES = MAX_COMMAND_BYTES
+#: how often a node that does not lead checks whether it does
+IDLE_S = 0.25
+#: shortest pause between two runs of a policy: on a busy cluster every entry wakes it
+MIN_PAUSE_S = 0.05
+#: policies run on the consensus thread; each may take the share 1 / (1 + REST) of its time, and more while it finds
+#: so much to do that there will be more
+REST, BUSY_REST = 29, 3
+#: how long another node may take to probe a suspect
+INDIRECT_TIMEOUT_S = 5.0
+
+#: refusals that mean that the view was a little old
+RACES = frozenset({Code.CONFLICT, Code.ILLEGAL_TRANSITION, Code.INELIGIBLE, Code.STALE_INCARNATION, Code.EVIDENCE})
+
+
+class Controllers:
+    """All policies, each in a loop of its own. They act only while this node leads."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        http: httpx.AsyncClient,
+        policies: Mapping[str, tuple[Policy, float]] = POLICIES,
+        monotonic_s: Callable[[], float] = time.monotonic,
+        wall_s: Callable[[], float] = time.time,
+    ) -> None:
+        self._replica = replica
+        self._http = http
+        self._policies = policies
+        self._monotonic_s = monotonic_s
+        self._wall_s = wall_s
+        self.reports = {name: TaskReport(name) for name in (*policies, "liveness", "target_elo")}
+        self.commands = 0
+        self.refusals: dict[str, int] = {}
+
+    def metrics(self) -> dict[str, float]:
+        """For the metrics."""
+        return {"controller_commands_total": self.commands, "controller_refusals_total": sum(self.refusals.values())}
+
+    async def run(self) -> None:
+        """Run the loops until cancelled; one that fails is started again."""
+        async with asyncio.TaskGroup() as group:
+            for name, (policy, every_s) in self._policies.items():
+                group.create_task(self._supervised(name, partial(self._loop, name, policy, every_s)))
+            group.create_task(self._supervised("liveness", self._liveness))
+            group.create_task(self._supervised("target_elo", self._record_ratings))
+
+    async def _supervised(self, name: str, run: Callable[[], Awaitable[None]]) -> None:
+        await supervise(self.reports[name], run, clock=self._monotonic_s, wall_s=self._wall_s)
+
+    def _leads(self) -> bool:
+        status = self._replica.status()
+        return status.role == "leader" and status.ready
+
+    async def _loop(self, name: str, policy: Policy, every_s: float) -> None:
+        report = self.reports[name]
+        while True:
+            if not self._leads():
+                report.rests()
+                await asyncio.sleep(IDLE_S)
+                continue
+            try:
+                index, took_s, refused, count = await self._run_policy(name, policy)
+            except ReplicaError as error:
+                # Leadership moved, or the queue is full. The next run decides again.
+                report.went_badly(error)
+                await asyncio.sleep(IDLE_S)
+                continue
+            report.went_well(self._wall_s())
+            if count >= BATCH and not refused:
+                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_REST * took_s))
+                continue
+            # What was refused for a lasting reason is refused again, and each try wakes the other policies.
+            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, REST * took_s))
+            await self._replica.wait_for(index + 1, every_s)
+
+    async def _run_policy(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
+        """Decide once and propose the commands.
+
+        Returns the index after it, the seconds that the decision took, whether a command was refused for a lasting
+        reason, and how many there were.
+        """
+        report = self.reports[name]
+
+        def decide(state: State) -> tuple[bool, list[Command], float]:
+            began = self._monotonic_s()
+            enabled = state.controller(name).enabled
+            waits = state.cluster.paused and name not in IN_PAUSES
+            commands = policy(state) if enabled and not waits else []
+            return enabled, commands, self._monotonic_s() - began
+
+        seen = await self._replica.read(decide)
+        report.enabled, commands, took_s = seen.value
+        index = seen.index
+        refused = False
+        for batch in self._batches(name, commands):
+            index, codes = await self._propose(name, batch)
+            refused |= not RACES.issuperset(codes)
+        return index, took_s, refused, len(commands)
+
+    def _batches(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
+        return batches(self._encode(name, commands), lambda one: len(one[1]), BATCH, BATCH_BYTES)
+
+    def _encode(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
+        """Commands with their encoded form, without those that the log cannot take: they would block all others."""
+        for command in commands:
+            data = encode_command(command)
+            if problem := command_problem(data):
+                self.refusals["unfit"] = self.refusals.get("unfit", 0) + 1
+                kind = kind_of(command)
+                log.warning("event=command_unfit controller=%s command=%s detail=%s", name, kind, problem)
+            else:
+                yield command, data
+
+    async def _propose(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[str]]:
+        """Returns the index of the entry and the codes of refused commands."""
+        codes: list[str] = []
+        proposed = await self._replica.propose([data for _, data in batch])
+        self.commands += len(batch)
+        for (command, _), result in zip(batch, proposed.results, strict=True):
+            if isinstance(result, Rejected):
+                codes.append(result.code)
+                self.refusals[result.code] = self.refusals.get(result.code, 0) + 1
+                level = logging.DEBUG if result.code in RACES else logging.WARNING
+                log.log(
+                    level,
+                    "event=command_refused controller=%s command=%s code=%s index=%d detail=%s",
+                    name,
+                    type(command).__name__,
+                    result.code,
+                    proposed.index,
+                    result.detail,
+                )
+        return proposed.index, codes
+
+    async def _record_ratings(self) -> None:
+        """Fit the ratings of configs with a `target_elo` in a worker thread, whenever their results have changed."""
+        report = self.reports["target_elo"]
+        fitted: list[target_elo.FitInput] = []
+        while True:
+            await asyncio.sleep(IDLE_S * 4)
+            if not self._leads():
+                report.rests()
+                continue
+            start_s = self._monotonic_s()
+            try:
+                inputs = (await self._replica.read(target_elo.fit_inputs)).value
+                commands = await asyncio.to_thread(target_elo.fit_ratings, inputs) if inputs != fitted else []
+                duration_s = self._monotonic_s() - start_s
+                for batch in self._batches("target_elo", commands):
+                    await self._propose("target_elo", batch)
+            except ReplicaError as error:
+                report.went_badly(error)
+                continue
+            fitted = inputs
+            report.went_well(self._wall_s())
+            # The fit shares the interpreter lock with consensus, so it gets no more time than any other controller.
+            await asyncio.sleep(REST * duration_s)
+
+    async def _liveness(self) -> None:
+        report = self.reports["liveness"]
+        while True:
+            await asyncio.sleep(IDLE_S * 4)
+            if not self._leads():
+                report.rests()
+                continue
+            try:
+                own = self._replica.status().node_id
+                seen = await self._replica.read(partial(suspect_probes.suspects, leader=own))
+                heard = await asyncio.gather(*(self._answered_to(suspect, own) for suspect in seen.value))
+                pairs = zip(seen.value, heard, strict=True)
+                commands = [VouchForPeer(s.peer, s.incarnation, by) for s, by in pairs if by]
+                # Probes take up to two seconds; by then another node may lead.
+                for batch in self._batches("liveness", commands) if self._leads() else ():
+                    await self._propose("liveness", batch)
+            except ReplicaError as error:
+                report.went_badly(error)
+                continue
+            report.went_well(self._wall_s())
+
+    async def _answered_to(self, suspect: Suspect, own: str) -> str:
+        """The node that the suspect answers: this one, else a helper; empty if it answers none."""
+        if await node_answers(self._http, suspect.peer, suspect.address):
+            return own
+        heard = await asyncio.gather(*(self._probe_from(address, suspect.peer) for _, address in suspect.helpers))
+        return next((name for (name, _), yes in zip(suspect.helpers, heard, strict=True) if yes), "")
+
+    async def _probe_from(self, helper: str, peer: str) -> bool:
+        """Whether the peer answers another node."""
+        try:
+            answer = await self._http.get(f"{helper}/probes/{quote(peer, safe='')}", timeout=INDIRECT_TIMEOUT_S)
+            return answer.is_success and answer.json().get("answers") is True
+        except (httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError):
+            return False

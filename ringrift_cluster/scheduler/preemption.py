@@ -1,0 +1,28 @@
+"""Preemption: stops self-play jobs on the resources that are reserved for an overdue training job."""
+
+from __future__ import annotations
+
+from ringrift_cluster.scheduler.node_cache import nodes_of
+from ringrift_cluster.scheduler.training_placement import overdue, training_rooms
+from statemachine.commands import Command
+from statemachine.commands.jobs import StopJob
+from statemachine.eligibility import WHOLE_GPU_TYPES
+from statemachine.schema.jobs import Desired
+from statemachine.state import State
+
+
+def preempt_selfplay(state: State) -> list[Command]:
+    """Stop the selfplay in the room of each late training."""
+    queues = (group.queue for work_type, _, group in state.index.groups() if work_type in WHOLE_GPU_TYPES)
+    if not any(overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
+        return []
+    nodes = nodes_of(state)
+    nodes.refresh(state)
+    balance = nodes.balance(state)
+    return [
+        StopJob(job=job.job, fence=job.fence, reason=f"it makes room for {row.work}, which has waited too long"[:256])
+        for row, room in training_rooms(state, nodes.for_trainings, balance)
+        if overdue(state, row)
+        for job in room.jobs
+        if job.desired is Desired.RUN
+    ]

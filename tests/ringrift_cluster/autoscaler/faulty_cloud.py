@@ -1,0 +1,367 @@
+"""Autoscaling beside a cloud that errs, under virtual time: `python -m tests.ringrift_cluster.autoscaler.faulty_cloud`.
+
+The real `Autoscaler` runs on three voters over one real state machine. The cloud's answers are late, short and wrong,
+its machines come late, never or twice, and leaders are killed at any moment. What the cloud really has is compared
+with what the log says.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import time
+from asyncio import events
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from typing import Any
+from unittest import mock
+
+from ringrift_cluster.autoscaler.costs import RentalCosts, spent
+from ringrift_cluster.autoscaler.policy import Offer, facts_of
+from ringrift_cluster.autoscaler.provider import Present, ProviderFailed, SoldOut, Wanted
+from ringrift_cluster.autoscaler.runner import Autoscaler, ClusterAccess
+from ringrift_cluster.supervise import TaskReport
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.commands.work import CancelWork
+from statemachine.replica import NoLeader, Proposed, ReplicaStatus
+from statemachine.settings import Autoscaling, Timing
+from statemachine.types import Beat
+from tests.simulation.loop import Clock, VirtualLoop
+from tests.simulation.world import Broken, World
+from tests.support.memory_replica import MemoryReplica
+from tests.support.state_machine import item, node, setting, template
+
+HOUR_S, MINUTE_S = 3600.0, 60.0
+#: the world moves on in steps of this length: heartbeats, the clock, what is checked
+STEP_S = 180.0
+#: the cloud's lists are out of date by up to this, which `late_ms` is longer than
+LATE_S = 600.0
+POLICY = Autoscaling(
+    enabled=True,
+    provider=("cloud",),
+    budget_cents=60,
+    min_nodes=1,
+    max_nodes=12,
+    pending_per_node=2,
+    idle_ms=20 * 60_000,
+    failed_checks=0,
+    late_ms=900_000,
+)
+#: as slow as the steps
+TIMING = Timing(heartbeat_ms=180_000, suspect_after_ms=400_000, dead_after_ms=900_000, lease_ms={"default": 900_000})
+BUDGETS: tuple[dict[str, int], ...] = ({}, {"day_budget_cents": 300}, {"month_budget_cents": 3000})
+PRICES = {"small": 5, "large": 9, "broken": 4}
+
+
+@dataclass
+class Rented:
+    """A machine that really is there, and costs."""
+
+    name: str
+    number: int
+    type: str
+    began: float
+    #: its node joins then; never where its type is broken
+    joins: float
+    ended: float = float("inf")
+    joined: bool = False
+
+
+@dataclass
+class Cloud:
+    """A provider whose answers are late, short and odd."""
+
+    world: World
+    faults: bool = True
+    machines: list[Rented] = field(default_factory=list)
+    asked: list[Wanted] = field(default_factory=list)
+    #: machines that were told to end and that nobody of ours made
+    wronged: list[str] = field(default_factory=list)
+    strangers: tuple[str, ...] = ()
+    on_create: Callable[[], None] = lambda: None
+
+    def odds(self, probability: float) -> bool:
+        return self.faults and self.world.chance(probability)
+
+    def running(self) -> list[Rented]:
+        self.machines = [one for one in self.machines if self.world.now < one.ended + LATE_S]
+        return [one for one in self.machines if one.began <= self.world.now < one.ended]
+
+    async def types(self) -> list[Offer]:
+        if self.odds(0.05):
+            raise ProviderFailed("no types today")
+        return [Offer(name, cents, facts_of(4, 16)) for name, cents in PRICES.items()]
+
+    async def list(self) -> list[Present]:
+        if self.odds(0.02):
+            await asyncio.sleep(60.0)
+            raise ProviderFailed("`list` did not end within 60 s")
+        await asyncio.sleep(self.world.between(0.1, 5.0))
+        if self.odds(0.05):
+            raise ProviderFailed("internal error")
+        if self.odds(0.03):
+            return []
+        as_of = self.world.now - (self.world.between(0.0, LATE_S) if self.odds(0.5) else 0.0)
+        found = [Present(one.name, str(one.number)) for one in self.machines if one.began <= as_of < one.ended]
+        found = [one for one in found if not self.odds(0.1)] + [Present(name, name) for name in self.strangers]
+        return found + found[:1] if self.odds(0.1) else found
+
+    async def create(self, wanted: Wanted) -> Present:
+        self.asked.append(wanted)
+        self.on_create()
+        if self.odds(0.1):
+            raise SoldOut("there are none")
+        if self.odds(0.1):
+            raise ProviderFailed("quota exceeded")
+        lag = self.world.between(0.0, LATE_S) if self.odds(0.3) else 0.0
+        boot = self.world.between(60.0, 50 * MINUTE_S) if self.odds(0.3) else 90.0
+        began = self.world.now + lag
+        never = wanted.type == "broken" or self.odds(0.02)
+        made = Rented(wanted.name, len(self.asked), wanted.type, began, float("inf") if never else began + boot)
+        if self.odds(0.1):
+            made.ended = began + self.world.between(60.0, 5 * HOUR_S)  # the cloud wants it back
+        self.machines.append(made)
+        if self.odds(0.15):
+            raise ProviderFailed("the connection was closed")
+        if self.odds(0.05):
+            await asyncio.sleep(1800.0)
+            raise ProviderFailed("`create` did not end within 1800 s")
+        await asyncio.sleep(self.world.between(1.0, 600.0))
+        return Present(made.name, str(made.number))
+
+    async def destroy(self, machine: Present) -> None:
+        if machine.name in self.strangers:
+            self.wronged.append(machine.name)
+        if self.odds(0.1):
+            raise ProviderFailed("try again later")
+        if self.odds(0.02):
+            await asyncio.sleep(1800.0)
+            raise ProviderFailed("`destroy` did not end within 1800 s")
+        await asyncio.sleep(self.world.between(1.0, 120.0))
+        if not self.odds(0.05):
+            for one in self.running():
+                if one.name == machine.name:
+                    one.ended = self.world.now
+        if self.odds(0.1):
+            raise ProviderFailed("the connection was closed")
+
+
+class Voter:
+    """One of the voters: the common log, and an autoscaler of its own that ends with it."""
+
+    def __init__(self, site: Site, name: str) -> None:
+        self.name, self._site = name, site
+        self.read = site.log.read
+        self.start()
+
+    def start(self) -> None:
+        world = self._site.world
+        clock = Clock(world, 1.0, 0.0)
+        self.loop = VirtualLoop(world, clock)
+        self.loop.enter()
+        self.report = TaskReport("scaling")
+        self.scaler = Autoscaler(
+            self,  # type: ignore[arg-type]
+            ClusterAccess(lambda: ("a=h:1/2",), guarded=True),
+            provider=lambda _: self._site.cloud,  # type: ignore[arg-type, return-value]
+            look_s=STEP_S,
+            monotonic_s=clock,
+            wall_s=clock,
+            fresh_name=lambda: f"{world.rng.getrandbits(32):08x}",
+        )
+        self.loop.create_task(self.scaler.run(self.report))
+
+    def status(self) -> ReplicaStatus:
+        leads = self._site.leader == self.name
+        return replace(self._site.log.status(), node_id=self.name, role="leader" if leads else "voter")
+
+    async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
+        await asyncio.sleep(0.01)
+        if not self._site.leader:
+            raise NoLeader("nobody leads")
+        done = self._site.log.commit(commands)
+        await asyncio.sleep(0.01)
+        return done
+
+
+class Site:
+    """Voters, a cloud, work that comes and goes, and what must hold."""
+
+    def __init__(self, seed: int, *, faults: bool = True, **policy: Any) -> None:
+        self.world, self.log = World(seed), MemoryReplica()
+        self.faults = faults
+        self.log.pretend(cluster_id="0123456789abcdef")
+        self.policy = replace_policy(POLICY, **policy)
+        self.cloud = Cloud(self.world, faults, strangers=("rented-89abcdef-00000001", "rented-01234567-0badcafe"))
+        self.cloud.on_create = self._check_need
+        self.leader = "a"
+        self.log.run(
+            RaiseFeatureLevel(3), setting("timing", TIMING), setting("autoscaling", self.policy), template(), node("n")
+        )
+        self.voters = {name: Voter(self, name) for name in "abc"}
+        self._work = 0
+        self._waiting: deque[str] = deque()
+        #: how many there were before the last step
+        self._waited = 0
+        self._unknown_since: dict[int, float] = {}
+        #: what the machines really cost, by step
+        self.cents: deque[float] = deque(maxlen=int(30 * 24 * HOUR_S / STEP_S))
+        self.busy = True
+
+    def __enter__(self) -> Site:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """End all processes, so that nothing of them is left to whoever comes next."""
+        for voter in self.voters.values():
+            voter.loop.kill()
+        events._set_running_loop(None)
+
+    # What happens
+
+    def run(self, hours: float) -> None:
+        """Let virtual time pass."""
+        until = self.world.now + hours * HOUR_S
+        step = mock.patch("statemachine.cluster.MAX_STEP_MS", int(STEP_S * 1000))
+        with step, mock.patch("ringrift_cluster.autoscaler.runner.IDLE_S", STEP_S / 2):
+            try:
+                while self.world.now < until:
+                    self.world.run_until(self.world.now + STEP_S)
+                    self._step()
+                    self._check()
+            finally:
+                # The virtual loop is not to be taken for the running one by whoever comes next.
+                events._set_running_loop(None)
+
+    def _step(self) -> None:
+        world = self.world
+        if self.faults and world.chance(STEP_S / (2 * HOUR_S)):
+            self._kill_leader()
+        if not self.leader:
+            return
+        self.log.tick(int(STEP_S * 1000), int(STEP_S * 1000))
+        running = self.cloud.running()
+        state = self.log.machine.state
+        for one in running:
+            if one.joins <= world.now and one.name not in state.peers:
+                self.log.run(node(one.name))
+                one.joined = True
+        alive = {"n", *(one.name for one in running if one.joins <= world.now)}
+        self.log.run(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(alive & state.peers.keys()))))
+        self._waited = len(self._waiting)
+        if self.busy and len(self._waiting) < 25 and world.chance(STEP_S / HOUR_S):
+            names = [f"w{self._work + n}" for n in range(world.rng.randrange(1, 25))]
+            self.log.run(*(item(name, template="run") for name in names))
+            self._waiting += names
+            self._work += len(names)
+        elif self._waiting and world.chance(STEP_S * len(alive) / (10 * MINUTE_S)):
+            self.log.run(CancelWork(self._waiting.popleft()))
+
+    def _kill_leader(self) -> None:
+        """The process ends at any point of what it does; others lead, perhaps after a while, and it comes back."""
+        killed = self.voters[self.leader]
+        others = sorted(self.voters.keys() - {self.leader})
+        killed.loop.kill()
+        self.leader = ""
+
+        def lead() -> None:
+            self.leader = self.world.rng.choice(others)
+            self.log.pretend(term=self.log.says.term + 1)
+
+        self.world.after(self.world.between(1.0, 60.0), lead)
+        self.world.after(self.world.between(61.0, 300.0), killed.start)
+
+    # What must hold
+
+    def _check(self) -> None:
+        state, now = self.log.machine.state, self.world.now
+        known = {name for name, machine in state.machines().items() if machine.rented is not None}
+        running = self.cloud.running()
+        unknown = [one for one in running if one.name not in known]
+        since = {one.number: self._unknown_since.get(one.number, now) for one in unknown}
+        self._unknown_since = since
+        for one in unknown:
+            if now - since[one.number] > 30 * MINUTE_S:
+                raise Broken(f"{one.name} has run for {now - since[one.number]:.0f} s and the log does not have it")
+        rate = sum(PRICES[one.type] for one in running)
+        self.cents.append(rate * STEP_S / HOUR_S)
+        late = sum(PRICES[one.type] for one in unknown)
+        if rate > self.policy.budget_cents + late:
+            raise Broken(f"machines cost {rate} cents an hour, and {self.policy.budget_cents} are allowed")
+        if len(running) > self.policy.max_nodes + len(unknown):
+            raise Broken(f"{len(running)} machines run, and {self.policy.max_nodes} are allowed")
+        if self.world.rng.random() < 0.05:
+            self._check_costs(spent(state.rentals, state.now_ms))
+        names = [one.name for one in running]
+        if len(set(names)) < len(names):
+            raise Broken("a machine was made twice")
+        if self.cloud.wronged:
+            raise Broken(f"{self.cloud.wronged[0]} was ended, which is not ours")
+
+    def _check_need(self) -> None:
+        """Another machine is asked for: the work needs more than there really are."""
+        rows = self.log.machine.state.machines()
+        given_back = {name for name, machine in rows.items() if machine.rented is not None and machine.rented.ending}
+        there = sum(one.ended > self.world.now and one.name not in given_back for one in self.cloud.machines)
+        # An item may have ended since it was decided, a moment ago.
+        needed = -(-max(len(self._waiting), self._waited) // self.policy.pending_per_node) - 1
+        if there >= max(needed, 1):
+            self.world.fail(f"{needed} machines are needed, {there} are there, and another one is rented")
+
+    def _check_costs(self, said: RentalCosts) -> None:
+        day = sum(islice(reversed(self.cents), int(24 * HOUR_S / STEP_S)))
+        month = sum(self.cents)
+        for real, counted, budget in (
+            (day, said.day, self.policy.day_budget_cents),
+            (month, said.month, self.policy.month_budget_cents),
+        ):
+            # The cluster clock stands still while nobody leads, and machines that came late are counted from then on.
+            if counted < real * 0.97 - 5:
+                raise Broken(f"machines cost {real:.0f} cents, and {counted} are counted")
+            if budget is not None and real > budget:
+                raise Broken(f"machines cost {real:.0f} cents in a day or month, and {budget} are allowed")
+
+    def rest(self) -> None:
+        """There is no more work: every machine ends."""
+        self.busy = False
+        self.log.run(*map(CancelWork, self._waiting))
+        self._waiting.clear()
+        self.run(8)
+        left = [one.name for one in self.cloud.running()]
+        rows = [name for name, machine in self.log.machine.state.machines().items() if machine.rented is not None]
+        if left or rows:
+            raise Broken(f"there is no work for 8 hours, and there are still {left}, and in the log {rows}")
+
+
+def replace_policy(policy: Autoscaling, **fields: Any) -> Autoscaling:
+    from msgspec.structs import replace as changed
+
+    return changed(policy, **fields)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seeds", type=int, default=100)
+    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--hours", type=float, default=200.0)
+    given = parser.parse_args()
+    began, broken = time.monotonic(), 0
+    for seed in range(given.first_seed, given.first_seed + given.seeds):
+        with Site(seed, **BUDGETS[seed % len(BUDGETS)]) as site:
+            try:
+                site.run(given.hours)
+                site.rest()
+            except Broken as error:
+                broken += 1
+                print(f"seed {seed}, hour {(site.world.now - 1000) / HOUR_S:.2f}: {error}")
+    hours = given.seeds * given.hours
+    print(f"{given.seeds} seeds, {hours:g} virtual hours in {time.monotonic() - began:.1f} s, {broken} broken")
+    sys.exit(broken > 0)
+
+
+if __name__ == "__main__":
+    main()

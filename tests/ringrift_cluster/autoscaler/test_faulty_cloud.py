@@ -1,0 +1,26 @@
+"""No machine is unknown, rented twice for one need or kept without work, whatever a cloud answers."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.ringrift_cluster.autoscaler.faulty_cloud import BUDGETS, Site
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_cloud_that_errs_and_leaders_that_die_cost_nothing_in_vain(seed):
+    with Site(seed, **BUDGETS[seed]) as site:
+        site.run(hours=60)
+        site.rest()
+    assert len(site.cloud.asked) > 20
+
+
+@pytest.mark.parametrize("seed", [106, 119, 127, 135])
+def test_a_machine_that_failed_is_given_back_before_another_one_is_rented(seed):
+    with Site(seed, **BUDGETS[seed % len(BUDGETS)]) as site:
+        site.run(hours=5)
+
+
+def test_a_machine_is_held_for_gone_only_after_a_time_longer_than_lists_are_late():
+    with Site(1, late_ms=1) as site, pytest.raises(AssertionError, match="are needed"):
+        site.run(hours=300)

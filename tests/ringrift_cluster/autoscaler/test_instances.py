@@ -1,0 +1,168 @@
+"""What is done next with one machine, and what all have cost."""
+
+from __future__ import annotations
+
+import hypothesis
+import pytest
+from hypothesis import strategies
+from msgspec.structs import replace
+
+from ringrift_cluster.autoscaler.costs import DAY_MS, HOUR_MS, ProviderReport, RentalCosts, spent, updated
+from ringrift_cluster.autoscaler.instances import (
+    NOTICE_MS,
+    Destroy,
+    DrainNode,
+    Gone,
+    Present,
+    ProviderCall,
+    Write,
+    found_by_name,
+    next_step,
+)
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
+from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
+from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
+from statemachine.last_copies import COPY_MS
+from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
+from statemachine.types import VoterInfo
+from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting
+
+MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
+ENDING = replace(MACHINE, rented=Rented("small", 5, 1, "over"))
+HERE = (Present("r", "i-1"),)
+
+
+def step(cluster: Cluster, machine: Machine = ENDING, there=HERE, call: ProviderCall | None = None, **more: bool):
+    told = {"gone": False, "hurry": False, **more}
+    return next_step(cluster.state, "r", machine, there, call, late_ms=60_000, **told)
+
+
+def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
+    cluster = given(node("r"), item("w"), bound("w", "r"))
+    assert step(cluster) == DrainNode("1 jobs run on it", 0)
+    cluster.do(DrainPeer("r", True))
+    assert step(cluster) is None
+    assert step(cluster, hurry=True) == DrainNode("1 jobs run on it", NOTICE_MS)
+    cluster.do(DrainPeer("r", True, deadline_ms=NOTICE_MS))
+    assert step(cluster, hurry=True) is None
+
+
+def test_a_voter_does_not_end_even_when_an_operator_gives_it_back():
+    cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).after(600_000)
+    assert step(cluster) == DrainNode("it votes; `ringrift-node voters remove r` comes first", 0)
+
+
+def test_what_is_given_back_is_destroyed_before_it_counts_as_gone():
+    cluster = given().after(HOUR_MS)
+    assert step(cluster, there=(), gone=True) == Destroy((Present("r", "i-1"),))
+    assert step(cluster, there=(), gone=True, call=ProviderCall("destroy", 1, "no such machine")) == Gone()
+    assert step(cluster, there=(), gone=True, call=ProviderCall("destroy")) is None, "it still runs"
+
+
+@pytest.mark.parametrize(
+    ("ended_ms_ago", "failure", "again"), [(59_000, "x", 0), (61_000, "x", 1), (59_000, "", 0), (61_000, "", 1)]
+)
+def test_destroy_is_called_again_while_the_machine_is_there(ended_ms_ago, failure, again):
+    cluster = given().after(HOUR_MS)
+    call = ProviderCall("destroy", cluster.now_ms - ended_ms_ago, failure)
+    assert bool(step(cluster, call=call)) == again
+
+
+def test_a_machine_that_its_provider_renames_is_known_by_its_id():
+    listed = [Present("RENTED_R", "i-1"), Present("", "i-2"), Present("r2", "i-1"), Present("r", "i-9")]
+    found = found_by_name(listed, {"r": MACHINE, "r2": Machine()})
+    assert found == {"r": (Present("RENTED_R", "i-1"), Present("r", "i-9")), "r2": (Present("r2", "i-1"),)}
+    assert step(given(), MACHINE, (Present("r", "i-9", "10.0.0.9"),)) == Write(
+        replace(MACHINE, provider_id="i-9", address="10.0.0.9")
+    )
+
+
+@hypothesis.given(strategies.lists(strategies.integers(1, 200), min_size=1, max_size=6), strategies.integers(1, 9_999))
+def test_a_machine_costs_the_same_however_often_it_was_looked_at(minutes, cents):
+    cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", cents, 1_000))))
+    rentals, state = Rentals(), cluster.state
+    for count in minutes:
+        rentals = updated(rentals, state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": cents}))
+        state.cluster = replace(state.cluster, clock_ms=state.now_ms + count * 60_000)
+    gone = updated(rentals, state, Autoscaling(), "c", ProviderReport({}, {"r"}, {}))
+    exact = -(-cents * sum(minutes) // 60)
+    assert gone.machines["r"].gone
+    assert spent(rentals, state.now_ms) == RentalCosts(cents, exact, exact)
+    assert spent(gone, state.now_ms) == RentalCosts(0, exact, exact)
+    assert spent(gone, state.now_ms + 2 * DAY_MS) == RentalCosts(0, 0, exact)
+
+
+def test_a_price_that_rises_counts_from_then_on():
+    cluster = given(RaiseFeatureLevel(3), setting("machine/r", replace(MACHINE, rented=Rented("small", 10, 1_000))))
+    rentals = updated(Rentals(), cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": 10}))
+    cluster.after(HOUR_MS)
+    for price in (30, 20):
+        rentals = updated(rentals, cluster.state, Autoscaling(), "c", ProviderReport({"r": 1}, (), {"small": price}))
+    cluster.after(HOUR_MS)
+    assert spent(rentals, cluster.now_ms).day == 40
+    assert rentals.machines["r"] == Rental("small", 30, HOUR_MS + 1_000, "failed")
+
+
+FILE = digest_of("file")
+
+
+def holding(kind: str = "model") -> Cluster:
+    """A drained machine `r` that has just been given back and has the only copy of a file."""
+    rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
+    return given(
+        RaiseFeatureLevel(4),
+        node("r"),
+        node("other"),
+        setting("machine/r", ENDING),
+        setting("rentals", rentals),
+        RegisterArtifact(FILE, 1, kind, "square8_2p", "r"),
+        DrainPeer("r", True),
+    )
+
+
+@pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project", "dataset"])
+def test_a_machine_is_not_destroyed_until_its_last_copies_are_saved(kind):
+    cluster = holding(kind)
+    cluster.do(setting("artifacts", Artifacts(copies={"default": 0})))
+    assert step(cluster) is None
+    cluster.do(AddHolder(FILE, "other"))
+    assert step(cluster) == Destroy(HERE)
+
+
+@pytest.mark.parametrize(
+    "leaves", [DrainPeer("other", True), LeavePeer("other", 1), setting("machine/other", ENDING)], ids=str
+)
+def test_a_copy_on_a_node_that_is_dead_or_leaving_does_not_release_a_machine(leaves):
+    cluster = holding()
+    cluster.do(AddHolder(FILE, "other"), leaves)
+    assert step(cluster) is None
+
+
+@pytest.mark.parametrize("budget", ["hurry", "over_budget"])
+@pytest.mark.parametrize(("kind", "destroyed"), [("games", True), ("model", False), ("checkpoint", False)])
+def test_only_games_are_given_up_for_the_budget_and_only_after_time_to_copy_them(kind, destroyed, budget):
+    cluster = holding(kind)
+    assert step(cluster, **{budget: True}) is None
+    cluster.after(COPY_MS, beating=["r"])
+    assert step(cluster) is None
+    assert (step(cluster, **{budget: True}) == Destroy(HERE)) == destroyed
+
+
+def test_a_free_machine_keeps_its_games_whatever_the_budget():
+    cluster = holding("games")
+    free = replace(ENDING, rented=Rented("small", 0, 1, "over"))
+    cluster.do(setting("machine/r", free), setting("rentals", Rentals()))
+    assert step(cluster.after(COPY_MS, beating=["r"]), free, hurry=True) is None
+
+
+def test_a_node_that_falls_silent_while_it_is_given_back_is_kept_until_it_is_retired_or_gone():
+    cluster = holding().after(2_000, beating=["r"])
+    assert step(cluster.after(60_000)) is None
+    assert step(cluster.after(180_000)) is None
+    assert step(cluster, there=(), gone=True) == Destroy(HERE)
+    cluster.do(RemovePeer("r"))
+    assert step(cluster) == Destroy(HERE)
+
+
+def test_a_dead_machine_that_an_operator_gives_back_is_destroyed():
+    assert step(holding().after(240_000)) == Destroy(HERE)

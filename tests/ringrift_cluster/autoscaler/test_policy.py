@@ -1,0 +1,173 @@
+"""When machines are rented and given back, decided from the state alone."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory, decide, facts_of
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFeatureLevel
+from statemachine.commands.peers import RemovePeer
+from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
+from statemachine.types import Needs, VoterInfo
+from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
+
+CPU = Offer("cpu", 5, facts_of(4, 16))
+BIG = Offer("big", 9, facts_of(16, 64))
+GPU = Offer("gpu", 70, facts_of(8, 64, 1, 24))
+OFFERS = (GPU, BIG, CPU)
+POLICY = Autoscaling(enabled=True, budget_cents=1_000)
+HOUR_MS = 3_600_000
+#: nodes have joined from machines of these types
+PROVEN = Rentals(failures={"cpu": 0, "big": 0, "gpu": 0})
+
+
+def site(items: int = 0, needs: Needs | None = None, *more: Any, nodes: int = 2) -> Cluster:
+    work = (item(f"w{n}", template="run", needs=needs) for n in range(items))
+    return given(RaiseFeatureLevel(2), template(), *(node(f"n{n}") for n in range(nodes)), *work, *more)
+
+
+def rented(name: str = "r", **fields: Any) -> Any:
+    return setting(f"machine/{name}", Machine(rented=Rented(**{"type": "cpu", "cents": 5, **fields})))
+
+
+def decided(
+    cluster: Cluster,
+    policy: Autoscaling = POLICY,
+    idle_ms: int = 0,
+    ended_ms: int = HOUR_MS,
+    rentals: Rentals = PROVEN,
+) -> ScalingDecision:
+    now = cluster.state.now_ms
+    idle = dict.fromkeys(cluster.state.machines(), now - idle_ms)
+    return decide(cluster.state, policy, OFFERS, ScalingMemory(idle, now - ended_ms, rentals))
+
+
+def types(decision: ScalingDecision) -> list[str]:
+    return [offer.type for offer in decision.rent]
+
+
+@pytest.mark.parametrize(("items", "rent"), [(0, 0), (20, 0), (21, 1), (40, 2), (90, 3)])
+def test_machines_are_rented_when_more_than_ten_items_wait_for_each_node(items, rent):
+    found = decided(site(items))
+    assert types(found) == ["cpu"] * rent
+    assert (found.nodes, found.waiting) == (2, items)
+    assert f"{items} items wait for 2 nodes" in found.because
+
+
+def test_the_cheapest_machine_that_can_do_the_work_is_rented():
+    assert types(decided(site(21, Needs(cpu_slots=8), nodes=2))) == ["big"]
+    # No node has a GPU, so one item is reason enough.
+    found = decided(site(1, Needs(gpus=1)))
+    assert (types(found), found.because) == (["gpu"], "no node can run selfplay")
+    assert not decided(site(1, Needs(gpus=4))).rent
+    assert types(decided(site(21), replace(POLICY, types=("big", "gpu")))) == ["big"]
+
+
+def test_machines_on_their_way_count_and_are_waited_for():
+    cluster = site(30, None, rented())
+    assert decided(cluster).coming == 1
+    assert not decided(cluster).rent
+    assert not decided(site(50, None, rented())).rent, "the last ones were rented a moment ago"
+    later = site(50, None, rented()).after(61_000, beating=["n0", "n1"])
+    assert types(decided(later)) == ["cpu", "cpu"]
+
+
+def test_the_budget_and_the_highest_number_are_kept():
+    found = decided(site(50, None), replace(POLICY, budget_cents=12))
+    assert types(found) == ["cpu", "cpu"]
+    assert "cpu costs 5 cents an hour, and 10 of 12 are spent" in found.because
+    assert not decided(site(50), Autoscaling()).rent
+    assert types(decided(site(50), replace(POLICY, max_nodes=3))) == ["cpu"]
+    assert "max_nodes is 2" in decided(site(50), replace(POLICY, max_nodes=2)).because
+
+
+def test_nodes_that_are_silent_for_a_moment_are_not_replaced():
+    assert not decided(site(20).after(50_000)).rent
+
+
+def test_nothing_is_rented_while_the_cluster_is_paused():
+    assert decided(site(50, None, PauseCluster(True))).because == "the cluster is paused"
+
+
+def silent(*more: Any, nodes: int = 3) -> Cluster:
+    """A rented machine whose node was last heard five heartbeats ago; the others are heard."""
+    cluster = site(0, None, rented(), node("r"), *more, nodes=nodes)
+    return cluster.after(75_000, beating=[f"n{n}" for n in range(nodes)])
+
+
+def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats():
+    cluster = silent()
+    assert decided(cluster, idle_ms=HOUR_MS).end == {"r": "r had no job for 60 min and missed 5 heartbeats"}
+    assert not decided(cluster, idle_ms=HOUR_MS - 1).end
+    assert not decided(cluster, idle_ms=HOUR_MS, ended_ms=299_999).end
+    cluster.do(node("r", incarnation=2))
+    assert not decided(cluster, idle_ms=HOUR_MS).end
+    assert decided(cluster, replace(POLICY, failed_checks=0), idle_ms=HOUR_MS).end
+
+
+@pytest.mark.parametrize(
+    "kept",
+    [
+        silent(nodes=1),
+        silent(ConfigureVoters((VoterInfo("r", "r:1"),))),
+        silent(RegisterArtifact(digest_of("x"), 1, "data", "", "r")),
+        silent(setting("machine/r", Machine())),
+    ],
+    ids=["the last ones", "a voter", "the only holder of a file", "not rented"],
+)
+def test_some_machines_are_never_given_back(kept):
+    assert not decided(kept, idle_ms=10 * HOUR_MS).end
+
+
+def test_a_machine_ends_when_no_node_joined_whatever_else_holds():
+    rentals = Rentals({"r": Rental("cpu", 5, 0, "failed")}, {}, {"cpu": 1})
+    cluster = site(50, None, rented(), nodes=1).after(HOUR_MS, beating=["n0"])
+    found = decided(cluster, ended_ms=0, rentals=rentals)
+    assert found.end == {"r": "no node joined from r within 60 min"}
+    assert found.coming == 0
+
+
+def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_node_was_removed():
+    cluster = site(0, None, rented(), node("r"), nodes=1).after(HOUR_MS, beating=["n0"])
+    assert decided(cluster, idle_ms=HOUR_MS).end == {"r": "r had no job for 60 min and missed 240 heartbeats"}
+    cluster.do(RemovePeer("r"))
+    joined = replace(PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
+    found = decided(cluster, idle_ms=HOUR_MS, rentals=joined)
+    assert found.end == {"r": "r had no job for 60 min and its node was removed"}
+
+
+@pytest.mark.parametrize(("failures", "rent"), [({}, 2), ({"cpu": 0}, 3), ({"cpu": 1}, 1), ({"cpu": 2}, 0)])
+def test_a_type_whose_machines_do_not_join_is_left_alone_after_the_second(failures, rent):
+    policy = replace(POLICY, types=("cpu",))
+    found = decided(site(90), policy, rentals=Rentals(failures=failures))
+    assert types(found) == ["cpu"] * rent
+    assert ("nothing of cpu is rented, because no node joined" in found.because) == (rent == 0)
+
+
+def test_a_month_that_is_paid_rents_nothing_and_gives_back_until_the_rest_is_enough():
+    cluster = site(90, None, *(rented(f"r{n}", cents=50) for n in range(4)), *(node(f"r{n}") for n in range(4)))
+    cluster.after(10 * 60_000, beating=["n0", "n1", *(f"r{n}" for n in range(4))])
+    policy = replace(POLICY, month_budget_cents=1_000)
+    assert types(decided(cluster, policy)) == ["cpu"] * 3
+    spent = replace(PROVEN, cent_ms={0: 880 * HOUR_MS})
+    found = decided(cluster, policy, rentals=spent)
+    assert found.rent == ()
+    assert list(found.end) == ["r0", "r1"], "the rest pays two machines for an hour"
+    assert "of 1000 cents of the last 30 days are spent" in found.because
+
+
+@pytest.mark.parametrize(("kind", "ends"), [("games", True), ("model", False)])
+@pytest.mark.parametrize("budget", [{"day_budget_cents": 1}, {"budget_cents": 1}])
+def test_games_do_not_keep_a_silent_machine_beyond_the_budget(kind, ends, budget):
+    cluster = silent(RegisterArtifact(digest_of("x"), 1, kind, "square8_2p", "r"))
+    assert not decided(cluster, idle_ms=HOUR_MS).end
+    assert ("r" in decided(cluster, replace(POLICY, **budget), idle_ms=HOUR_MS).end) == ends
+
+
+def test_a_live_machine_with_last_copies_is_given_back_so_that_they_are_copied():
+    cluster = site(0, None, rented(), node("r"), RegisterArtifact(digest_of("x"), 1, "model", "square8_2p", "r"))
+    assert "r" in decided(cluster, replace(POLICY, day_budget_cents=1)).end

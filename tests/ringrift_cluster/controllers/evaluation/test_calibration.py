@@ -1,0 +1,94 @@
+"""Tests with programs that count wins alone: what the opponent takes from itself is what an equal candidate takes."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation.calibration import LEAST_GAMES
+from statemachine import setting_texts
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import CompleteJob
+from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.jobs import Job
+from statemachine.types import MatchResult, Tally
+from tests.support.fleet import Fleet
+
+CONFIG = "hex8_3p"
+
+
+class OneSided(Fleet):
+    """Its evaluations count the wins of their first player, who always has the best seat: an equal one takes half."""
+
+    def __init__(self, strength: float, seats_a: int | str | None = None, level: int = 3) -> None:
+        super().__init__(peers=2, slots=2, level=level)
+        self.strength, self.rng = strength, Random(1)
+        for name in self.state.configs():
+            if name != CONFIG:
+                config = replace(self.state.configs()[name], enabled=False)
+                self.apply(ChangeSetting(f"config/{name}", setting_texts.encode(config)))
+        name = self.state.configs()[CONFIG].gate.stage.template
+        template = replace(self.state.template(name), seats_a=seats_a)
+        self.apply(ChangeSetting(f"template/{name}", setting_texts.encode(template)))
+
+    def _match(self, job: Job) -> CompleteJob:
+        params = self.state.work[job.work].spec.params
+        games = int(params["games"]) if "games" in params else 6 * int(params["groups"])
+        rated = "participant_a" in params
+        odds = 10 ** ((self.strength if rated else 0) / 400)
+        won = sum(self.rng.random() < odds / (1 + odds) for _ in range(games))
+        counts = {"games": games, "wins": won, "losses": games - won}
+        if not rated:
+            return CompleteJob(job.job, job.fence, counts=counts)
+        match = MatchResult(params["participant_a"], params["participant_b"], (Tally(1, 2, won, games - won, 0),))
+        return CompleteJob(job.job, job.fence, counts=counts, match=match)
+
+    def first_verdict(self) -> GauntletStatus:
+        """Of a test against the champion."""
+        for _ in range(600):
+            self.turn()
+            for test in self.state.gauntlets.values():
+                if test.status is not GauntletStatus.RUNNING and "@" in test.spec.opponent:
+                    return test.status
+        raise AssertionError("no test of a candidate has ended")
+
+
+def calibrations(fleet: Fleet) -> list[int]:
+    return [row.counts["games"] for row in fleet.state.work.values() if row.work.startswith("equal-") and row.counts]
+
+
+def test_a_stronger_candidate_is_promoted_although_nobody_says_who_had_which_seat():
+    fleet = OneSided(strength=200)
+    assert fleet.first_verdict() is GauntletStatus.ACCEPTED
+    assert sum(calibrations(fleet)) >= LEAST_GAMES
+
+
+def test_an_equal_candidate_with_the_better_seat_does_not_pass():
+    fleet = OneSided(strength=0)
+    assert fleet.first_verdict() is not GauntletStatus.ACCEPTED
+    believed = OneSided(strength=0, seats_a=1)
+    assert believed.first_verdict() is GauntletStatus.ACCEPTED, "its template says that one seat in three is a third"
+
+
+def test_a_test_whose_opponent_brings_no_result_against_itself_says_why():
+    fleet = OneSided(strength=200)
+    played = fleet._match
+
+    def without_losses(job: Job) -> CompleteJob:
+        made = played(job)
+        return made if made.match else replace(made, counts={"wins": made.counts["wins"]})
+
+    fleet._match = without_losses
+    assert fleet.first_verdict() is GauntletStatus.ABANDONED
+    (note,) = {test.evidence.note for test in fleet.state.gauntlets.values() if test.evidence}
+    assert "cannot play against itself: equal-" in note
+    assert note.endswith("wins; it needs `wins` and `losses`, or `wins` and `games`")
+
+
+@pytest.mark.parametrize(("seats_a", "level"), [(1, 3), ("both", 3), (None, 2)])
+def test_no_player_meets_itself_where_the_seats_are_known_or_the_level_is_old(seats_a, level):
+    fleet = OneSided(200, seats_a, level)
+    fleet.first_verdict()
+    assert calibrations(fleet) == []

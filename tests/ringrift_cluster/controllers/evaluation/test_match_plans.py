@@ -1,0 +1,223 @@
+"""Plans of matches on the leader: from pairings to evaluations, to forfeits, to an end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from ringrift_cluster.controllers.evaluation.match_plans import MAX_UNPLAYED, play_plans
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS
+from statemachine import settings as st
+from statemachine.commands.artifacts import AddHolder, DropHolder, ForgetArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.matches.progress import read, results_of
+from statemachine.types import Evidence, Format, MatchResult
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    given,
+    item,
+    node,
+    pairs,
+    participant,
+    setting,
+    started,
+    template,
+    trained,
+)
+
+MODELS = ("m0", "m1", "m2", "m3")
+PLAYERS = tuple(participant(name) for name in MODELS)
+
+
+def arena(form: Format = Format.ROUND_ROBIN, players: tuple[str, ...] = PLAYERS, games: int = 4) -> Cluster:
+    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a", slots=64))
+    for name in MODELS:
+        cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), "a"))
+    cluster.do(StartPlan("cup", CONFIG, form, players, games))
+    return cluster
+
+
+def decided(cluster: Cluster) -> Cluster:
+    while commands := play_plans(cluster.state):
+        cluster.do(*commands)
+    return cluster
+
+
+def waiting(cluster: Cluster) -> list[AddWork]:
+    return [row.spec for row in cluster.state.work.values() if row.spec.gauntlet and row.status == "pending"]
+
+
+def first_named_wins(spec: AddWork) -> MatchResult:
+    a, b = spec.params["participant_a"], spec.params["participant_b"]
+    ours, theirs = sorted((a, b), key=PLAYERS.index)
+    return pairs(ours, theirs, wins=int(spec.params["groups"]))
+
+
+def play(cluster: Cluster, result: Callable[[AddWork], MatchResult] = first_named_wins) -> int:
+    """Play what waits until nothing does; returns how many evaluations that took."""
+    count = 0
+    while found := waiting(decided(cluster)):
+        for spec in found:
+            count += 1
+            cluster.do(bound(spec.work, "a"), started(spec.work), completed(spec.work, match=result(spec)))
+    return count
+
+
+@pytest.mark.parametrize(
+    ("form", "evaluations"),
+    [(Format.ROUND_ROBIN, 6), (Format.SINGLE_ELIMINATION, 3), (Format.DOUBLE_ELIMINATION, 6), (Format.SWISS, 4)],
+)
+def test_a_tournament_is_played_by_evaluations_and_ends_with_its_winner(form: Format, evaluations: int) -> None:
+    cluster = arena(form)
+    assert play(cluster) == evaluations
+    row = cluster.state.plans["cup"]
+    assert (row.status, row.winner) == ("completed", PLAYERS[0])
+    assert cluster.events("PlanEnded") == ["cup"]
+
+
+def test_an_evaluation_has_the_files_of_both_players_and_names_its_match() -> None:
+    spec = waiting(decided(arena(players=(PLAYERS[0], f"{digest_of('m1')}@gumbel-mcts:64"))))[0]
+    assert {i.name: i.digest for i in spec.inputs} == {"a": digest_of("m0"), "b": digest_of("m1")}
+    assert (spec.params["meeting"], spec.params["groups"]) == ("1.1", "2")
+    assert spec.params["engine"] == "policy-only,gumbel-mcts:64"
+    assert spec.priority == 45, "tests that decide promotions go first"
+    usual = waiting(decided(arena(players=(PLAYERS[0], "random"))))[0]
+    assert "engine" not in usual.params
+    assert usual.params["b"] == "random"
+
+
+def test_a_long_match_is_played_in_parts_and_only_so_many_wait_at_a_time() -> None:
+    cluster = arena(Format.FIXED, PLAYERS[:2], games=10_000)
+    assert len(waiting(decided(cluster))) == 32
+    assert play(cluster) == 10_000 // 2 // 25
+    assert len(waiting(decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=10_000)))) == 4
+
+
+def test_a_sequential_test_that_is_over_takes_back_what_waits() -> None:
+    cluster = decided(arena(Format.SEQUENTIAL, PLAYERS[:2], games=1_000))
+    first = waiting(cluster)[0]
+    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    decided(cluster)
+    assert (cluster.state.plans["cup"].winner, waiting(cluster)) == (PLAYERS[0], [])
+
+
+def test_what_was_reported_from_outside_is_not_played_again() -> None:
+    cluster = arena(games=2)
+    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(PLAYERS[0], PLAYERS[3], wins=1)))
+    assert "1.1" not in {spec.params["meeting"] for spec in waiting(decided(cluster))}
+
+
+def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
+    cluster = arena(Format.SWISS)
+    decided(cluster)
+    first = waiting(cluster)[0]
+    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    cluster.new_leader()
+    assert play_plans(cluster.restored().state) == []
+    assert play(cluster) == 3
+    assert cluster.state.plans["cup"].winner == PLAYERS[0]
+
+
+def give_up(cluster: Cluster, work: str, error: str) -> None:
+    """The evaluation fails on three nodes."""
+    for number in range(3):
+        name = f"bad{number}"
+        if name not in cluster.state.peers:
+            cluster.do(node(name, slots=64))
+        cluster.after(60_000, beating=("a", "bad0", "bad1", "bad2"))
+        cluster.do(bound(work, name), started(work), failed(work, error=error))
+
+
+def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
+    cluster = decided(arena(Format.SINGLE_ELIMINATION))
+    spec = waiting(cluster)[0]
+    assert spec.params["participant_a"] == PLAYERS[0]
+    give_up(cluster, spec.work, "player a cannot play: the file is damaged")
+    assert play(cluster) == 2
+    row = cluster.state.plans["cup"]
+    assert row.winner == PLAYERS[1]
+    reading = read(row, results_of(cluster.state, "cup"))
+    (line,) = [line for line in reading.table if line.player == PLAYERS[0]]
+    assert line.note == "the file is damaged"
+
+
+def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
+    cluster = decided(arena(Format.FIXED, PLAYERS[:2], games=400))
+    first, second, *_ = waiting(cluster)
+    give_up(cluster, second.work, "out of memory")
+    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    assert play(cluster) == 7
+    row = cluster.state.plans["cup"]
+    assert (row.status, row.winner, row.forfeits) == ("completed", PLAYERS[0], ())
+
+
+def test_who_never_played_is_at_fault_when_the_program_names_nobody() -> None:
+    cluster = decided(arena(Format.ROUND_ROBIN))
+    first, second = waiting(cluster)
+    cluster.do(bound(first.work, "a"), started(first.work), completed(first.work, match=first_named_wins(first)))
+    give_up(cluster, second.work, "it broke")
+    decided(cluster)
+    assert [(f.player, f.meeting) for f in cluster.state.plans["cup"].forfeits] == [("", "1.2")]
+    following = next(spec for spec in waiting(cluster) if PLAYERS[1] in spec.params.values())
+    give_up(cluster, following.work, "it broke again")
+    decided(cluster)
+    assert cluster.state.plans["cup"].forfeits[-1].player == PLAYERS[1]
+    play(cluster)
+    assert cluster.state.plans["cup"].winner == PLAYERS[0]
+
+
+def test_a_player_whose_file_is_lost_forfeits() -> None:
+    cluster = arena()
+    cluster.do(node("b"), DropHolder(digest_of("m0"), "a"), AddHolder(digest_of("m0"), "b"))
+    cluster.after(GIVE_UP_AFTER_MS + 2_000, beating=("a",))
+    play(cluster)
+    row = cluster.state.plans["cup"]
+    assert [(f.player, f.reason) for f in row.forfeits] == [(PLAYERS[0], "no node has its file any more")]
+    assert row.winner == PLAYERS[1]
+
+
+def test_an_item_of_somebody_else_under_the_name_of_an_evaluation_is_passed_over() -> None:
+    cluster = arena(Format.SINGLE_ELIMINATION, PLAYERS[:2])
+    cluster.do(item("cup/1-0", "selfplay", params={"groups": "many"}))
+    assert [spec.work for spec in waiting(decided(cluster))] == ["cup/1-1"]
+
+
+def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
+    cluster = decided(arena())
+    while found := waiting(decided(cluster)):
+        for spec in found:
+            cluster.do(CancelWork(spec.work, "broken template"))
+    row = cluster.state.plans["cup"]
+    assert (row.status, "broken template" in row.reason) == ("abandoned", True)
+    assert len(row.forfeits) <= MAX_UNPLAYED
+
+
+def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() -> None:
+    cluster = decided(arena())
+    cluster.do(item("mine", "evaluation"), EndPlan("cup", "cancelled", "the wrong models"))
+    assert [command.reason for command in play_plans(cluster.state)] == ["its plan is over: cancelled"] * 2
+
+
+def test_the_files_of_players_are_kept_while_their_plan_goes_on() -> None:
+    cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
+    # Below feature level 2 any failed test rejects its candidate.
+    rejection = ConcludeGauntlet("g", "abandoned", Evidence("gauntlet"))
+    cluster.do(StartGauntlet("g", CONFIG, digest_of("m0"), "random"), rejection)
+    cluster.do(setting("retention", st.Retention(rejected_models=0)))
+    expired = expire_artifacts(cluster.state)
+    assert [command.digest for command in expired if isinstance(command, ForgetArtifact)] == [digest_of("m0")]
+    cluster.do(StartPlan("cup", CONFIG, Format.FIXED, PLAYERS[:2], 4))
+    assert expire_artifacts(cluster.state) == []
+    cluster.do(EndPlan("cup", "cancelled"))
+    assert expire_artifacts(cluster.state) == expired

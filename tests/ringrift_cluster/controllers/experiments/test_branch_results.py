@@ -1,0 +1,184 @@
+"""What is said of branches, by the values that it is read from."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.experiments.branch_results import (
+    HOUR_MS,
+    ConfigStanding,
+    Family,
+    Pool,
+    Reading,
+    groups_of,
+    readings,
+    what_next,
+)
+from statemachine.commands.branches import BranchSpec
+from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.matches.tallies import ConfigResults
+from statemachine.schema.branches import Branch, BranchStatus, TakenOver
+from statemachine.schema.figures import Spent
+from statemachine.schema.matches import PairStanding
+from statemachine.schema.models import Model, ModelStatus
+from statemachine.types import Tally
+from tests.support.state_machine import digest_of, participant
+
+GAME = "hex8_2p"
+STAGE = Stage("play")
+CONFIG = GameConfig(STAGE, Selfplay(STAGE), Training(STAGE), Gate(STAGE))
+#: the parent had used so much when its branches began
+BEGAN = 10
+
+
+def spent(hours: float, cents: float = 0) -> Spent:
+    return Spent(round(hours * HOUR_MS), round(cents * HOUR_MS))
+
+
+def branch(name: str, **more: Any) -> Branch:
+    status = more.pop("status", BranchStatus.COMPLETED)
+    spec = BranchSpec(f"{GAME}.{name}", GAME, **{"group": name, "machine_ms": 40 * HOUR_MS, **more})
+    return Branch(spec, status, seq=100, started_at_ms=1, start=spent(BEGAN, 100), model=digest_of("first"))
+
+
+def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> Family:
+    """Champions are `slow:12:a`, a model that the branch had from 12 hours on; of pairs that met
+    `a-b:30-10` is how often each won; `slow:20` is what a config has used in all, 50 hours if it is not named."""
+    rows = list(branches)
+    models, last = {}, {row.branch: row.model for row in rows}
+    for number, text in enumerate(f":0:first {champions}".split()):
+        line, hours, name = text.split(":")
+        key, digest = f"{GAME}.{line}".rstrip("."), digest_of(name)
+        used = spent(float(hours), 10 * float(hours))
+        models[digest] = Model(digest, key, number, ModelStatus.FORMER, number, 1, promoted_at_ms=1, spent=used)
+        last[key] = digest
+    standings = []
+    for text in met.split():
+        pair, _, score = text.partition(":")
+        (a, won), (b, lost) = zip(pair.split("-"), map(int, score.split("-")), strict=True)
+        players = [one if one == "random" else participant(one) for one in (a, b)]
+        standings.append(PairStanding(GAME, players[0], players[1], (Tally(1, 1, won, lost, 0),)))
+    used_hours = {
+        f"{GAME}.{line}".rstrip("."): float(hours) for line, hours in (one.split(":") for one in ends.split())
+    }
+    standing = {
+        key: ConfigStanding(spent(hours := used_hours.get(key, 50), 10 * hours), 0, digest)
+        for key, digest in last.items()
+    }
+    table = ConfigResults(GAME, tuple(standings), models, {})
+    given = {"priced": False, "populations": {}, **more}
+    return Family(GAME, CONFIG, tuple(rows), standing, {row.branch: [] for row in rows}, table, **given)
+
+
+def read(found: Family, name: str = "slow") -> tuple[list[Reading], str]:
+    group = groups_of(found.branches)[f"{GAME}.{name}"]
+    made = readings(found, group, Pool(found.table))
+    return made, what_next(found, group, made)
+
+
+def test_champions_are_compared_where_both_had_used_as_much() -> None:
+    """The parent went on to 50 hours and has a better champion by now."""
+    found = family(
+        [branch("slow")], "slow:15:ours :14:theirs :45:later", "ours-theirs:80-20 later-ours:90-10", "slow:30"
+    )
+    (reading,), after = read(found)
+    assert (reading.at, reading.spent) == ("machine time", "20 GPU hours")
+    assert reading.comparison.sentence.startswith("g1 of slow is stronger than g2 of hex8_2p: +")
+    assert reading.comparison.sentence.endswith("One run of each says nothing about the settings.")
+    assert after == "`ringrift-node branch take-over hex8_2p slow --reason TEXT` has hex8_2p go on with it."
+
+
+def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:
+    found = family([branch("slow", status=BranchStatus.RUNNING)], "", "")
+    (reading,), after = read(found)
+    assert reading.comparison.sentence == "Both have the same champion, g0 of hex8_2p."
+    assert after == "slow still plays with the champion that it began with; its first own one is compared."
+
+
+def test_a_champion_that_the_branch_began_with_is_called_so() -> None:
+    (reading,), _ = read(family([branch("slow")], ":14:theirs", "theirs-first:80-20", "slow:30"))
+    assert reading.comparison.sentence.startswith(
+        "g1 of hex8_2p is stronger than g0 of hex8_2p (which slow began with): +"
+    )
+
+
+def test_champions_that_no_games_tie_together_are_not_compared_and_meet_next() -> None:
+    made, after = read(family([branch("slow")], "slow:15:ours :14:theirs", "theirs-first:60-40"))
+    assert (made, "have not met yet" in after) == ([], True)
+
+
+def test_one_that_starts_anew_is_compared_with_its_control_run_alone() -> None:
+    runs = [branch("wide", anew=True), branch("wide-control", group="wide", control=True, anew=True)]
+    met = "ours-control:50-50 theirs-control:99-1"
+    (reading,), after = read(family(runs, "wide:15:ours wide-control:12:control :14:theirs", met), "wide")
+    assert reading.comparison.sentence.startswith(
+        "No difference between g1 of wide and g2 of wide-control is found: +0"
+    )
+    assert "`ringrift-node abtest start hex8_2p " in after
+    assert " --fixed --games 400` halves the interval." in after
+
+
+def test_one_without_a_champion_says_that_it_has_none() -> None:
+    runs = [branch("wide", anew=True, status=BranchStatus.RUNNING)]
+    found = family([replace(runs[0], model="")], "", "")
+    assert read(found, "wide") == ([], "hex8_2p.wide has no champion yet; once each run has one they are compared.")
+
+
+def test_at_equal_cost_others_may_be_compared() -> None:
+    """All machines have a price, and the branch ran on dearer ones."""
+    found = family([branch("slow")], "slow:15:ours :14:early :30:late", "ours-early:80-20 late-ours:70-30", priced=True)
+    assert [one.at for one in read(found)[0]] == ["machine time"]
+    key = f"{GAME}.slow"
+    dear = replace(found, standings={**found.standings, key: replace(found.standings[key], spent=spent(25, 500))})
+    at_time, at_cost = read(dear)[0]
+    assert (at_time.spent, at_time.comparison.verdict) == ("15 GPU hours", "better")
+    assert (at_cost.at, at_cost.spent, at_cost.comparison.verdict) == ("cost", "400 cents", "worse")
+
+
+@pytest.fixture
+def several() -> Family:
+    """Three runs of each, of which the changed ones win nine in ten games against the others."""
+    runs = [branch(f"fast-{n}", group="fast") for n in (1, 2, 3)]
+    runs += [branch(f"fast-control-{n}", group="fast", control=True) for n in (1, 2, 3)]
+    champions = " ".join(f"fast-{n}:12:ours{n} fast-control-{n}:12:theirs{n}" for n in (1, 2, 3))
+    met = " ".join(f"ours{n}-theirs{m}:{95 - 5 * n}-10 ours{n}-random:95-5" for n in (1, 2, 3) for m in (1, 2, 3))
+    return family(runs, champions, met)
+
+
+def test_several_runs_of_each_tell_about_the_settings(several: Family) -> None:
+    (reading,), _ = read(several, "fast")
+    assert (reading.comparison.about, reading.comparison.verdict) == ("settings", "better")
+    assert reading.comparison.sentence.startswith('"fast" learns better than its parent: +')
+    assert "after 40 GPU hours" in reading.comparison.sentence
+
+
+def test_what_would_settle_it_is_said_once(several: Family) -> None:
+    rows = several.table.standings
+    close = tuple(replace(row, tally=(Tally(1, 1, 50 + n, 50, 0),)) for n, row in enumerate(rows))
+    (reading,), after = read(replace(several, table=replace(several.table, standings=close)), "fast")
+    assert reading.comparison.sentence.endswith(f" {reading.comparison.settles}")
+    assert (reading.comparison.verdict, after) == ("undecided", "")
+
+
+def test_a_run_that_ended_early_is_left_out(several: Family) -> None:
+    rows = [replace(row, status=BranchStatus.FAILED) if "-1" in row.branch else row for row in several.branches]
+    (reading,), _ = read(replace(several, branches=tuple(rows)), "fast")
+    assert reading.comparison.runs == (2, 2)
+
+
+def test_a_taken_over_branch_is_compared_with_what_its_parent_had_before() -> None:
+    found = family([branch("slow")], "slow:15:ours :14:theirs", "ours-theirs:80-20")
+    before = read(found)[0][0].comparison
+    ours = digest_of("ours")
+    moved = replace(found.table.models[ours], config=GAME, spent=spent(50, 500))
+    taken = TakenOver(9, digest_of("theirs"), ours, {}, BranchStatus.COMPLETED, found.table.models[ours])
+    row = replace(found.branches[0], status=BranchStatus.TAKEN_OVER, taken_over=taken)
+    standings = {**found.standings, GAME: replace(found.standings[GAME], spent=spent(90, 900), champion=ours)}
+    table = replace(found.table, models={**found.table.models, ours: moved})
+    (reading,), after = read(replace(found, branches=(row,), standings=standings, table=table))
+    assert (reading.spent, reading.comparison) == ("40 GPU hours", before)
+    assert after == ""

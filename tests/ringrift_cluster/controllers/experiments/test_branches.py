@@ -1,0 +1,184 @@
+"""Branches in the loop: what they get of the machines, how they meet their parent, and when they end."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
+from ringrift_cluster.controllers.experiments.branches import trouble
+from ringrift_cluster.controllers.work_items import next_name
+from ringrift_cluster.diagnostics.pipeline import idle_stage
+from statemachine import queries, spending
+from statemachine.alarms.failing import failing_selfplay
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.jobs import FailJob, ReportJob
+from statemachine.commands.work import CancelWork
+from statemachine.models import model_of
+from statemachine.schema.branches import BranchStatus
+from tests.statemachine import test_branches as branch_tests
+from tests.statemachine import test_populations as populations
+from tests.support.fleet import Fleet
+from tests.support.state_machine import CONFIG, claimed, failed, item, setting
+
+GAME = "connect4_2p"
+SLOW = f"{GAME}.slow"
+CHANGES = {"training.stage.params.learning_rate": '"3e-4"'}
+
+
+def learning(*specs, peers=4):
+    """A fleet whose games have champions, with branches of one of them."""
+    fleet = Fleet(peers=peers)
+    while len(fleet.state.index.champions) < 3 or fleet.state.totals[GAME].games == 0:
+        fleet.turn()
+    (done,) = fleet.apply(StartBranches(specs))
+    assert type(done).__name__ == "Done"
+    return fleet
+
+
+def test_a_branch_learns_beside_its_parent_on_as_much_machine_time():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
+    begin = {key: fleet.state.totals[key] for key in (GAME, SLOW)}
+    jobs = Counter()
+    for _ in range(150):
+        fleet.decide()
+        jobs.update(job.config for job in fleet.live() if job.work_type == "selfplay")
+        fleet.turn()
+    ours, theirs = (fleet.state.totals[key].promotions - begin[key].promotions for key in (SLOW, GAME))
+    assert ours >= 2
+    assert theirs >= 2
+    assert 0.7 < jobs[SLOW] / jobs[GAME] < 1.4
+    assert jobs[SLOW] + jobs[GAME] < 2 * min(jobs["square8_2p"], jobs["hex8_3p"]), "others pay for the branch"
+    assert fleet.refused == []
+
+
+def test_the_champions_of_a_branch_meet_those_of_its_parent():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES), peers=8)
+
+    def met():
+        """Pairs that no test of a candidate brought together."""
+        ours, theirs = (set(queries.champions(fleet.state, key)) for key in (SLOW, GAME))
+        tested = {(g.spec.candidate, model_of(g.spec.opponent)) for g in fleet.state.gauntlets.values()}
+        pairs = [(model_of(row.a), model_of(row.b)) for row in fleet.state.standings.values()]
+        found = [(a, b) if a in ours else (b, a) for a, b in pairs if {a, b} & ours and {a, b} & theirs]
+        return set(found) - tested
+
+    for _ in range(300):
+        fleet.turn()
+        if met():
+            break
+    assert met()
+
+
+def test_a_branch_ends_when_its_machine_time_is_used():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
+    for _ in range(400):
+        fleet.turn()
+        if (row := fleet.state.branches[SLOW]).finished_at_ms:
+            break
+    assert row.status is BranchStatus.COMPLETED
+    assert 20_000 <= spending.until_now(fleet.state, [SLOW])[SLOW].machine_ms - row.start.machine_ms < 30_000
+    assert not [job for job in fleet.live() if job.config == SLOW]
+    fleet.turn()
+    assert not any(SLOW in configs for configs in fleet.state.index.classes.values())
+
+
+def fail(fleet, *configs):
+    """One turn in which the selfplay of some configs fails."""
+    fleet.decide()
+    for job in fleet.live():
+        if job.config in configs and job.work_type == "selfplay":
+            fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", "no such rate"))
+        else:
+            fleet.finish(job)
+    fleet.beat(step_ms=2_000)
+
+
+def test_a_branch_that_is_broken_ends_and_says_why():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
+    for _ in range(200):
+        fail(fleet, SLOW)
+        if (row := fleet.state.branches[SLOW]).finished_at_ms:
+            break
+    assert row.status is BranchStatus.FAILED
+    assert "no such rate" in row.reason
+
+
+def test_a_branch_goes_on_while_its_parent_has_the_same_trouble():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES))
+    for _ in range(120):
+        fail(fleet, SLOW, GAME)
+    assert fleet.state.branches[SLOW].status is BranchStatus.RUNNING
+
+
+def test_a_branch_that_goes_on_anew_trains_without_the_pause_after_a_failure():
+    cluster = populations.population()
+    cluster.after(5)
+    keys = (populations.WEAK, populations.STRONG)
+    cluster.do(*(item(f"{key}-0", "training", key) for key in keys), CancelWork(f"{keys[1]}-0", "no"))
+    assert [next_name(cluster.state, key) for key in keys] == [None, None]
+    cluster.do(populations.restart())
+    assert [next_name(cluster.state, key) for key in keys] == [f"{keys[0]}-1", None]
+    cluster.do(TakeOverBranch(keys[1], "it won"), TakeBackBranch(keys[1], "it was chance"))
+    assert next_name(cluster.state, keys[1]) == f"{keys[1]}-1"
+
+
+def test_what_failed_before_holds_no_branch_back_that_was_started_again_or_whose_parent_has_other_settings():
+    for mends in ((populations.restart(),), (setting(f"config/{CONFIG}", branch_tests.config(weight=5)),)):
+        cluster = populations.population()
+        cluster.after(5)
+        for n in range(3):
+            name = f"selfplay-{populations.WEAK}-{n}"
+            cluster.do(item(name, "selfplay", populations.WEAK, max_attempts=1), claimed(name), failed(name))
+        assert failing_selfplay(cluster.state, populations.WEAK)
+        cluster.after(5)
+        cluster.do(*mends)
+        assert failing_selfplay(cluster.state, populations.WEAK) is None
+    config = cluster.state.config(populations.WEAK)
+    assert changed_at_ms(cluster.state, populations.WEAK, config) == cluster.state.now_ms
+
+
+def test_a_branch_says_why_it_learns_nothing():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", {"selfplay.ahead_games": "2000"}))
+    row = fleet.state.branches[SLOW]
+    assert trouble(fleet.state, row) == ""
+    for enabled, said in ((False, f"config/{GAME} is not enabled"), (True, "")):
+        fleet.apply(setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
+        assert trouble(fleet.state, row) == said
+    while not fleet.state.index.failed.get(("selfplay", SLOW)):
+        fail(fleet, SLOW)
+    assert "selfplay item" in trouble(fleet.state, row)
+    assert "no such rate" in trouble(fleet.state, row)
+    config = fleet.state.config(GAME)
+    slower = replace(config.training, games_between=3_000)
+    fleet.apply(
+        setting(
+            f"config/{GAME}",
+            replace(config, selfplay=replace(config.selfplay, ahead_games=9_000), training=slower),
+        )
+    )
+    assert "its changes do not fit config/connect4_2p as it is now: " in trouble(fleet.state, row)
+    assert idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == trouble(fleet.state, row)
+    fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
+    assert trouble(fleet.state, fleet.state.branches[SLOW]) == ""
+
+
+def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_there_is():
+    cluster = populations.population()
+    cluster.do(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
+    said = idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
+    assert said == f"config/{CONFIG} is not enabled"
+
+
+def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
+    fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES, machine_ms=20_000))
+    for _ in range(60):
+        fleet.decide()
+        fleet.beat(step_ms=2_000)
+        fail(fleet, SLOW, GAME)
+        if (row := fleet.state.branches[SLOW]).finished_at_ms:
+            break
+    assert row.status is BranchStatus.COMPLETED
+    assert re.match("it has used its .* hours of machine time; its last .*no such rate", row.reason)

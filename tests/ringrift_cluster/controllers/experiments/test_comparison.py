@@ -1,0 +1,191 @@
+"""What is said about branches whose true strength is known: bounds by property, rates by simulation."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ringrift_cluster.controllers.experiments.comparison import (
+    Comparison,
+    Spread,
+    compare_champions,
+    compare_settings,
+    found_by,
+    number_of_run,
+    t_quantile,
+    value_at,
+)
+from statemachine.matches.elo import expected_score, rankings
+from statemachine.matches.tallies import ConfigResults
+from statemachine.schema import PairStanding
+from statemachine.types import Tally
+
+#: the standard error of a rating after 600 games
+RATING = 14.0
+CASES = 1_000
+
+elos = st.floats(-3_000, 3_000)
+some_runs = st.lists(elos, min_size=1, max_size=6)
+
+
+def rates(compare: Callable[[np.random.Generator], Comparison], cases: int = CASES) -> dict[str, float]:
+    """The shares of the verdicts over many cases."""
+    rng = np.random.default_rng(1)
+    found = Counter(compare(rng).verdict for _ in range(cases))
+    return {verdict: count / cases for verdict, count in found.items()}
+
+
+def runs_of(rng: np.random.Generator, count: int, spread: float, elo: float = 0.0) -> list[float]:
+    """The numbers of so many runs of one setting, as they are rated."""
+    numbers: list[float] = rng.normal(elo, math.hypot(spread, RATING), count).tolist()
+    return numbers
+
+
+def check(found: Comparison) -> None:
+    """A verdict holds for the whole interval, and the sentence says the same."""
+    better, worse = found.low > 0, found.high < 0
+    assert found.verdict == ("better" if better else "worse" if worse else "undecided")
+    assert found.low <= found.difference <= found.high
+    assert found.settles == "" or found.verdict == "undecided"
+    assert ("stronger than" in found.sentence or "learns" in found.sentence) == (found.verdict != "undecided")
+
+
+@given(elos, st.floats(0, 500))
+def test_one_run_of_each_only_tells_which_champion_is_stronger(elo: float, stderr: float) -> None:
+    found = compare_champions("g31", "g28", elo, stderr)
+    check(found)
+    assert (found.about, found.runs) == ("champions", (1, 1))
+    mirrored = compare_champions("g28", "g31", -elo, stderr)
+    assert (mirrored.low, mirrored.high) == (-found.high, -found.low)
+    if found.verdict != "undecided":
+        assert mirrored.sentence == found.sentence
+
+
+@given(some_runs, some_runs, st.lists(some_runs, max_size=3))
+def test_no_point_of_an_interval_is_called_better_and_one_run_decides_nothing(
+    runs: list[float], others: list[float], earlier: list[list[float]]
+) -> None:
+    found = compare_settings("fast", runs, others, earlier=earlier)
+    assert found.about == "settings"
+    if min(len(runs), len(others)) < 2:
+        assert (found.verdict, found.low, found.high) == ("undecided", -2_000, 2_000)
+    else:
+        assert found.low <= found.difference <= found.high or found.low == -2_000
+    if found.verdict != "undecided":
+        check(found)
+    mirrored = compare_settings("fast", others, runs, earlier=earlier)
+    assert (mirrored.low, mirrored.high) == (-found.high, -found.low)
+
+
+def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
+    """As they are rated: by 400 games between the two, and fewer that tie them to a baseline through a weaker model."""
+    old, ours, theirs = (f"{name}@{'0' * 64}" for name in "abc")
+
+    def meeting(rng: np.random.Generator, a: str, b: str, games: int, elo: float) -> PairStanding:
+        won = int(rng.binomial(games, expected_score(elo)))
+        return PairStanding("", a, b, (Tally(1, 1, won, games - won, 0),))
+
+    def compare(rng: np.random.Generator) -> Comparison:
+        rows = (
+            meeting(rng, ours, theirs, 400, 0),
+            meeting(rng, old, theirs, 100, -200),
+            meeting(rng, old, "random", 100, 300),
+        )
+        row = next(row for row in rankings(ConfigResults("", rows, {}), {theirs: 0.0}) if row.participant == ours)
+        assert 15 < row.stderr < 19
+        return compare_champions("g31", "g28", row.elo, row.stderr)
+
+    assert 0.935 <= rates(compare)["undecided"] <= 0.99
+
+
+def test_the_words_of_each_case() -> None:
+    stronger = compare_champions("g31", "g28", 62, 17.2)
+    assert stronger.sentence == (
+        "g31 is stronger than g28: +62 Elo (28 to 96). One run of each says nothing about the settings."
+    )
+    equal = compare_champions("g31", "g28", 12, 17.2)
+    assert equal.sentence == "No difference between g31 and g28 is found: +12 Elo (-22 to 46)."
+    assert equal.settles == "4 times as many games would find 30 Elo."
+    assert compare_champions("g28", "g28", 0, 0).sentence == "Both have the same champion, g28."
+    better = compare_settings("fast", [130, 165, 95], [0, 20, -20], spent="40 GPU hours")
+    assert better.sentence == (
+        '"fast" learns better than its parent: +130 Elo after 40 GPU hours (58 to 202; 3 runs of each).'
+    )
+    worse = compare_settings("slow", [0, 20, -20, 0], [130, 165, 95])
+    assert worse.sentence == '"slow" learns worse than its parent: -130 Elo (-205 to -55; 4 against 3 runs).'
+    open_ = compare_settings("fast", [40, 85, -5], [0, 30, -30])
+    assert open_.sentence == "Not decided: +40 Elo (-52 to 132; 3 runs of each). 5 runs of each would find 80 Elo."
+    single = compare_settings("fast", [40], [0])
+    assert single.sentence == "Not decided: +40 Elo (1 run of each). One run says nothing about the settings."
+
+
+@pytest.mark.parametrize("runs", [2, 3, 5])
+@pytest.mark.parametrize("spreads", [(20, 20), (40, 80)])
+def test_at_most_one_in_twenty_equal_settings_is_called_different(runs: int, spreads: tuple[int, int]) -> None:
+    def compare(rng: np.random.Generator) -> Comparison:
+        return compare_settings("", *(runs_of(rng, runs, spread) for spread in spreads))
+
+    assert rates(compare)["undecided"] >= 0.945
+
+
+@pytest.mark.parametrize("runs", [2, 3, 5])
+def test_earlier_runs_help_to_find_a_difference_and_add_no_error(runs: int) -> None:
+    def compare(rng: np.random.Generator, elo: float, with_earlier: bool) -> Comparison:
+        earlier = [runs_of(rng, 3, 40, 300 * n) for n in range(5)]
+        ours, theirs = runs_of(rng, runs, 40, elo), runs_of(rng, runs, 40)
+        return compare_settings("", ours, theirs, earlier=earlier if with_earlier else ())
+
+    assert rates(lambda rng: compare(rng, 0, True))["undecided"] >= 0.945
+    finds = found_by(runs, Spread(math.hypot(40, RATING), 10))
+    assert rates(lambda rng: compare(rng, finds, True))["better"] == pytest.approx(0.8, abs=0.04)
+    assert rates(lambda rng: compare(rng, finds, False))["better"] < 0.77
+
+
+@pytest.mark.parametrize(("runs", "spread", "elo"), [(2, 20, 251), (3, 20, 86), (3, 80, 284), (5, 40, 88)])
+def test_a_difference_that_is_said_to_be_found_is_found_in_8_of_10_cases(runs: int, spread: int, elo: int) -> None:
+    finds = found_by(runs, Spread(math.hypot(spread, RATING)))
+    assert finds == pytest.approx(elo, rel=0.02)
+
+    def compare(rng: np.random.Generator) -> Comparison:
+        return compare_settings("", runs_of(rng, runs, spread, finds), runs_of(rng, runs, spread))
+
+    assert rates(compare)["better"] == pytest.approx(0.8, abs=0.04)
+
+
+@pytest.mark.parametrize(
+    ("freedom", "quantile"), [(1, 12.7062), (1.5, 6.0167), (2, 4.3027), (3, 3.1824), (10, 2.2281), (1e5, 1.9600)]
+)
+def test_the_quantiles_of_student_are_those_of_the_tables(freedom: float, quantile: float) -> None:
+    assert t_quantile(0.05, freedom) == pytest.approx(quantile, rel=1e-4)
+
+
+def test_a_line_of_champions_is_read_at_a_machine_time() -> None:
+    line = [(0.0, "g1"), (5.0, "g2"), (5.0, "g3"), (9.0, "g4")]
+    assert [value_at(line, spent) for spent in (-1, 0, 4.9, 5, 100)] == [None, "g1", "g1", "g3", "g4"]
+
+
+def test_the_number_of_a_run_is_the_mean_of_its_champions_over_the_last_quarter() -> None:
+    line = [(0.0, 0.0), (100.0, 100.0), (135.0, 200.0), (139.0, 600.0), (150.0, 9_000.0)]
+    assert number_of_run(line, 100, 140) == (5 * 100 + 4 * 200 + 1 * 600) / 10
+    assert number_of_run(line, 140, 140) == 600
+    assert number_of_run(line[2:], 100, 140) == (4 * 200 + 1 * 600) / 5
+    assert number_of_run(line, -8, -4) is None
+
+
+@given(st.lists(st.tuples(st.floats(0, 100), elos), min_size=1, max_size=8), st.floats(0, 50), st.floats(0, 50))
+def test_the_number_of_a_run_lies_between_its_champions(
+    line: list[tuple[float, float]], start: float, more: float
+) -> None:
+    line.sort()
+    found = number_of_run(line, start, start + more)
+    had = [elo for at, elo in line if at <= start + more]
+    if found is None:
+        assert not had
+    else:
+        assert min(had) - 1e-6 <= found <= max(had) + 1e-6

@@ -1,0 +1,119 @@
+"""Weights of a heuristic in virtual time: they are searched, tested, and given to selfplay when they won."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from executors.jobs import heuristic_weights
+from executors.jobs.search_messages import Question, join, split
+from executors.workloads.cma_es import answer
+from ringrift_cluster.controllers.experiments.heuristics import evaluation_of, try_weights
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE, score_of
+from statemachine.commands.artifacts import AddHolder, DropHolder
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.searches import StartSearch
+from statemachine.errors import Done
+from statemachine.heuristics import plan_of, player
+from statemachine.schema.jobs import Job
+from statemachine.types import Output
+from tests.support import fleet
+from tests.support.state_machine import digest_of, setting
+
+KEY = "connect4_2p"
+SPACE = heuristic_weights.KNOWN["executors.workloads.evaluation"]
+
+
+class Tuning(fleet.Fleet):
+    """A fleet whose heuristic wins by its weight `block`, and whose selfplay it plays."""
+
+    def __init__(self, *, better: bool) -> None:
+        super().__init__(peers=2, slots=8, score=lambda work: 3 if better or not work.startswith("heuristic-") else 1)
+        for key, config in self.state.configs().items():
+            stage = replace(config.selfplay.stage, params={"engine": "heuristic"})
+            changed = replace(config, enabled=key == KEY, selfplay=replace(config.selfplay, stage=stage))
+            self.apply(setting(f"config/{key}", changed))
+
+    def search(self, name: str) -> str:
+        """Have a search find weights; returns the digest of their file."""
+        evaluation = evaluation_of(self.state, KEY, 40)
+        (done,) = self.apply(StartSearch(name, SPACE, evaluation, "score", True, generations=2))
+        assert isinstance(done, Done), done
+        for _ in range(200):
+            self.turn()
+            if self.state.searches[name].status != "running":
+                break
+        assert self.state.searches[name].reason == "its 2 generations are over"
+        best = dict(zip((one.name for one in SPACE), self.state.searches[name].best.candidate, strict=True))
+        return digest_of(heuristic_weights.encode(best))
+
+    def result(self, job: Job) -> CompleteJob:
+        spec = self.state.work[job.work].spec
+        if spec.work_type != "search":
+            return super().result(job)
+        if text := spec.params.get(heuristic_weights.FILE):
+            file = Output(heuristic_weights.FILE, digest_of(text), len(text), "heuristic")
+            return CompleteJob(job.job, job.fence, {"candidates": 1}, outputs=(file,))
+        if spec.template == TEMPLATE:
+            found = answer(join(spec.params, Question))
+            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, split(found))
+        assert (spec.params["games"], spec.params["groups"]) == ("40", "20")
+        won = round(10 * heuristic_weights.decode(spec.params["a"])["block"])
+        return CompleteJob(job.job, job.fence, {"wins": won, "losses": 30 - won, "draws": 10})
+
+    def weights_of_selfplay(self) -> set[str]:
+        """The weights that the selfplay items have which are queued from now on."""
+        before = set(self.state.work)
+        while not (new := [w for w in set(self.state.work) - before if w.startswith(f"selfplay-{KEY}-")]):
+            self.turn()
+        return {one.digest for name in new for one in self.state.work[name].spec.inputs if one.name == "weights"}
+
+
+def test_weights_that_win_their_test_play_in_selfplay_and_are_the_next_ones_opponent():
+    tuning = Tuning(better=True)
+    first = tuning.search("one")
+    while (test := tuning.state.plans.get(plan_of(first))) is None or test.status == "running":
+        tuning.turn()
+    assert (test.spec.players, test.winner) == ((player(first), "heuristic"), player(first))
+    assert tuning.weights_of_selfplay() == {first}
+    evaluation = evaluation_of(tuning.state, KEY, 40)
+    assert [(one.name, one.digest) for one in evaluation.inputs] == [("b", first)]
+    assert evaluation.params["participant_b"] == player(first)
+    assert "engine" not in evaluation.params or "heuristic" not in evaluation.params["engine"]
+    waiting = [row for row in tuning.state.work.values() if first in [one.digest for one in row.spec.inputs]]
+    tuning.apply(*(DropHolder(first, holder) for holder in tuning.state.artifacts[first].holders))
+    tuning.decide()
+    assert "pending" in {row.status for row in waiting}
+    assert "pending" not in {tuning.state.work[row.work].status for row in waiting}, "nobody can play with lost weights"
+    assert tuning.weights_of_selfplay() == set()
+    tuning.apply(AddHolder(first, "node-0"))
+    assert tuning.weights_of_selfplay() == {first}
+    config = tuning.state.config(KEY)
+    stage = replace(config.selfplay.stage, params={"engine": "heuristic", "weights": ""})
+    tuning.apply(setting(f"config/{KEY}", replace(config, selfplay=replace(config.selfplay, stage=stage))))
+    assert tuning.weights_of_selfplay() == set(), "an operator wants the heuristic's own"
+
+
+def test_weights_that_lose_their_test_change_nothing():
+    tuning = Tuning(better=False)
+    found = tuning.search("one")
+    while (test := tuning.state.plans.get(plan_of(found))) is None or test.status == "running":
+        tuning.turn()
+    assert test.winner != player(found)
+    assert tuning.weights_of_selfplay() == set()
+    assert try_weights(tuning.state) == [], "each file has one test"
+
+
+@pytest.mark.parametrize(
+    ("counts", "score"),
+    [
+        ({"wins": 3, "losses": 1}, 0.75),
+        ({"wins": 1, "losses": 1, "draws": 2}, 0.5),
+        ({"wins": 1, "games": 4}, 0.25),
+        ({"wins": 0, "losses": 4}, 0.0),
+        ({"games": 4}, None),
+        ({"wins": 0}, None),
+    ],
+)
+def test_the_score_is_the_share_of_the_points(counts: dict[str, int], score: float | None):
+    assert score_of(counts).get("score") == score

@@ -1,0 +1,150 @@
+"""Populations: ranges by property, and who is replaced in simulated rounds, read by the product's ratings."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from itertools import pairwise
+from random import Random
+
+import pytest
+from hypothesis import assume, given
+from hypothesis import strategies as st
+
+from ringrift_cluster.controllers.experiments.population_rules import (
+    first_values,
+    games_of_round,
+    least_difference,
+    replacement,
+    varied_setting,
+    vary,
+)
+from statemachine.matches.elo import expected_score, rankings
+from statemachine.matches.tallies import ConfigResults
+from statemachine.schema import PairStanding
+from statemachine.types import Tally
+
+ENDS = st.floats(1e-12, 1e12) | st.integers(1, 10**9)
+
+
+def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, float]]:
+    """What a round's games say of members of these strengths: everybody meets everybody else equally often."""
+    games = games_of_round(len(strengths)) // (len(strengths) - 1)
+    rows = []
+    for a, strong in enumerate(strengths):
+        for b in range(a):
+            won = sum(rng.random() < expected_score(strong - strengths[b]) for _ in range(games))
+            rows.append(PairStanding("", f"m{a}", f"m{b}", (Tally(1, 1, won, games - won, 0),)))
+    return {row.participant: (row.elo, row.stderr) for row in rankings(ConfigResults("", tuple(rows), {}))}
+
+
+def test_more_members_play_more_games() -> None:
+    assert [games_of_round(members) for members in (4, 8, 16)] == [90, 150, 200]
+    assert [round(least_difference(members), 2) for members in (2, 4, 8, 16)] == [1.96, 2.57, 3.03, 3.43]
+
+
+@pytest.mark.parametrize("members", [2, 4, 8])
+def test_equally_strong_members_are_replaced_in_at_most_one_round_of_twenty(members: int) -> None:
+    rng = Random(1)
+    replaced = [replacement(round_of([0.0] * members, rng)) is not None for _ in range(400)]
+    assert 0.005 <= sum(replaced) / 400 <= 0.065
+
+
+def test_a_member_that_has_fallen_behind_is_replaced_by_the_strongest() -> None:
+    rng = Random(1)
+    found = [replacement(round_of([0, 0, 100, -200], rng)) for _ in range(50)]
+    assert found.count(("m3", "m2")) >= 45
+
+
+def test_the_weakest_is_replaced_in_every_round_only_on_request() -> None:
+    close = {"a": (10.0, 30.0), "b": (12.0, 30.0), "c": (11.0, 30.0)}
+    assert replacement(close) is None
+    assert replacement(close, always=True) == ("a", "b")
+    assert replacement({"a": (1.0, 2.0)}, always=True) is None
+    assert replacement(dict.fromkeys("ab", (5.0, 0.0)), always=True) is None
+
+
+@given(ENDS, ENDS, st.booleans(), st.integers(1, 12), st.integers(0, 99))
+def test_no_value_leaves_its_range_and_whole_numbers_stay_whole(
+    low: float, high: float, log: bool, members: int, seed: int
+) -> None:
+    whole = isinstance(low, int) and isinstance(high, int)
+    assume(high > low * 1.001 and (high - low > 1 or not whole))
+    rng = Random(seed)
+    one = varied_setting("x", f"{low!r}..{high!r}{',log' * log}")
+    values = list(first_values(one, members, rng))
+    assert len(values) == members
+    for _ in range(6):
+        values.append(vary(one, values[-1], rng))
+        assert values[-1] != values[-2]
+    assert all(low <= float(value) <= high for value in values)
+    assert not whole or all(value.isdecimal() for value in values)
+
+
+@pytest.mark.parametrize(
+    ("text", "ends"),
+    [
+        ("1e-4..1e-2,log", [1e-4, 10**-3.5, 1e-3, 10**-2.5, 1e-2]),
+        ("0.0..2.0", [0, 0.5, 1, 1.5, 2]),
+        ("1..4", [1, 2, 3, 4, 4]),
+    ],
+)
+def test_each_part_of_a_range_has_one_of_the_first_values(text: str, ends: list[float]) -> None:
+    for seed in range(20):
+        values = sorted(map(float, first_values(varied_setting("x", text), 4, Random(seed))))
+        assert all(
+            low <= value * 1.005 and value <= high * 1.005
+            for value, (low, high) in zip(values, pairwise(ends), strict=True)
+        )
+
+
+def test_each_choice_is_taken_before_one_is_taken_again() -> None:
+    one = varied_setting("net", "small|wide|deep")
+    for seed in range(20):
+        assert sorted(Counter(first_values(one, 5, Random(seed))).values()) == [1, 2, 2]
+        assert len(set(first_values(one, 2, Random(seed)))) == 2
+    assert {vary(one, "wide", Random(seed)) for seed in range(20)} == {"small", "deep"}
+
+
+@pytest.mark.parametrize(
+    ("text", "value", "varied"),
+    [
+        ("1e-4..1e-2,log", "3e-4", {"6e-4", "1.5e-4"}),
+        ("1e-4..1e-2,log", "1e-4", {"2e-4"}),
+        ("1e-4..1e-2,log", "0.3", {"0.005"}),
+        ("16..256,log", "64", {"32", "128"}),
+        ("2..8", "5", {"4", "6"}),
+        ("2..8", "8", {"7"}),
+        ("0.0..1.0", "0.5", {"0.35", "0.65"}),
+        ("1..2,integer", "1", {"2"}),
+    ],
+)
+def test_a_copy_has_a_value_a_step_away(text: str, value: str, varied: set[str]) -> None:
+    assert {vary(varied_setting("x", text), value, Random(seed)) for seed in range(20)} == varied
+
+
+def test_a_value_that_is_no_number_is_drawn_anew() -> None:
+    one = varied_setting("x", "2..8")
+    assert {vary(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ("1e-4", "a range is lr=LOW..HIGH, and choices are lr=A|B"),
+        ("x..3", "low 'x' is no number"),
+        ("5..2", "low must be below high"),
+        ("0.0..1.0,log", "low must be above 0"),
+        ("0,1..0,5", "write lr=0.1..0.5 with points"),
+        ("1..9,lg", "known are log, "),
+        ("1..9,start=3", "leave out start"),
+        ("0..1", "write 0.0..1.0 for what lies between, or 0|1"),
+        ("a|a", "needs two different choices"),
+        ("1..1e300", "below 1e15"),
+        ("1.0..1.0000000001,log", "differ in their first nine digits"),
+    ],
+)
+def test_a_range_that_is_none_says_what_is_wrong(text: str, problem: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(problem)) as said:
+        varied_setting("lr", text)
+    assert str(said.value).startswith(f"lr={text!r}: ")

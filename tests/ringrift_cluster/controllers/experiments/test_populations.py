@@ -1,0 +1,158 @@
+"""Populations in virtual time: the real policies, and models whose strengths are made up."""
+
+from __future__ import annotations
+
+import io
+from statistics import fmean
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.experiments.population_history import history
+from ringrift_cluster.controllers.experiments.population_rules import games_of_round
+from ringrift_cluster.controllers.experiments.populations import run_populations
+from statemachine import queries, snapshot_format
+from statemachine.commands.artifacts import DropHolder
+from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
+from statemachine.commands.plans import EndPlan
+from statemachine.commands.populations import ROUNDS, EndRound
+from statemachine.matches.progress import results_of
+from statemachine.matches.tallies import games_of
+from statemachine.schema.branches import BranchStatus
+from tests.statemachine import test_populations as rules
+from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
+from tests.support.state_machine import bound, digest_of, item, started
+
+#: of a run, or of a population in all
+MACHINE_MS = 500 * TURN_MS
+
+
+def single(seed: int, rate: float) -> float:
+    """How strong one run becomes with a learning rate that stays."""
+    fleet = Learners(seed, rate=rate)
+    begin = fleet.state.totals[GAME].spent.machine_ms
+    while fleet.state.totals[GAME].spent.machine_ms - begin < MACHINE_MS:
+        fleet.turn()
+    return fleet.elo(GAME)
+
+
+def ended(fleet: Learners, turns: int = 2_000) -> Learners:
+    for _ in range(turns):
+        if fleet.population.is_over:
+            return fleet
+        fleet.turn()
+    raise AssertionError(f"it is not over after {fleet.population.rounds}")
+
+
+def population(seed: int, members: int = 4, machine_ms: int = MACHINE_MS, text: str = "1e-4..1e-2,log") -> Learners:
+    fleet = Learners(seed)
+    fleet.start(members, machine_ms, text, seed)
+    return fleet
+
+
+def test_a_population_ends_stronger_than_single_runs_of_its_range_do_on_average() -> None:
+    fleet = ended(population(1))
+    strongest = history(fleet.population).strongest
+    assert fleet.elo(strongest) > fmean(single(1, rate) for rate in (1e-4, 1e-3, 1e-2)) + 50
+    assert any(one.weakest for one in fleet.population.rounds)
+    assert fleet.refused == []
+    for one in fleet.population.rounds:
+        played = [games_of(row.tally) for row in results_of(fleet.state, fleet.population.plan(one.number)).values()]
+        assert 2 * sum(played) <= 4 * games_of_round(4)
+    fleet.must(TakeOverBranch(strongest, "it is the strongest"))
+    assert fleet.elo(GAME) == fleet.elo(strongest)
+    rate = fleet.state.config(GAME).training.stage.params["learning_rate"]
+    assert f'"{rate}"' == fleet.state.branches[strongest].spec.changes[RATE]
+
+
+def test_a_population_goes_on_alike_wherever_its_leader_is_replaced() -> None:
+    fleets = [population(2, machine_ms=MACHINE_MS // 4) for _ in range(2)]
+    for number in range(2_000):
+        if fleets[0].population.is_over:
+            break
+        for fleet in fleets:
+            fleet.turn()
+        if number % 7 == 0:
+            # All that a new leader has is a replica of the rows.
+            frozen, file = snapshot_format.freeze(fleets[1].machine), io.BytesIO()
+            snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ()), file)
+            file.seek(0)
+            fleets[1].machine = snapshot_format.read(file)[1]
+    assert fleets[0].population.is_over
+    assert fleets[0].population == fleets[1].population
+    assert dict(fleets[0].state.branches) == dict(fleets[1].state.branches)
+
+
+def test_members_with_equal_settings_learn_and_are_varied_like_others() -> None:
+    fleet = population(3, members=3, text="0.001|0.0001")
+    rates = {'"0.001"', '"0.0001"'}
+    assert {one.changes[RATE] for one in fleet.population.spec.members} == rates
+    ended(fleet)
+    assert {one.changes[RATE] for one in fleet.population.rounds if one.weakest} <= rates
+
+
+def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces_nobody() -> None:
+    fleet = population(4)
+    while f"{NAME}-round-1" not in fleet.state.plans and not fleet.population.rounds:
+        fleet.turn()
+    assert all(not one.elo for one in fleet.population.rounds)
+    while not (plan := next((p for p in fleet.state.plans.values() if p.status == "running"), None)):
+        fleet.turn()
+    fleet.must(EndPlan(plan.spec.plan, "cancelled", "test"))
+    before = len(fleet.population.rounds)
+    while len(fleet.population.rounds) == before:
+        fleet.turn()
+    said = fleet.population.rounds[before]
+    assert (said.elo, said.weakest) == ({}, "")
+
+
+def test_who_is_ended_by_a_person_plays_no_more_and_the_others_go_on() -> None:
+    fleet = population(5, members=3)
+    gone = f"{NAME}-2"
+    fleet.must(EndBranch(gone, "cancelled", "test"))
+    ended(fleet)
+    assert all(gone not in one.elo for one in fleet.population.rounds)
+    assert [row.status for row in fleet.state.branches.values()].count(BranchStatus.COMPLETED) == 2
+    assert fleet.population.rounds[-1].number == ROUNDS
+    assert queries.champion(fleet.state, f"{NAME}-1")
+
+
+def test_a_member_that_its_parent_gives_back_after_the_end_of_the_population_ends_too() -> None:
+    fleet = population(6, members=3, machine_ms=MACHINE_MS // 4)
+    member = f"{NAME}-2"
+    fleet.must(TakeOverBranch(member, "why not"))
+    ended(fleet)
+    fleet.must(TakeBackBranch(member, "it was chance"))
+    rounds = fleet.population.rounds
+    for _ in range(3):
+        fleet.turn()
+    assert fleet.state.branches[member].status is BranchStatus.COMPLETED
+    assert (fleet.population.rounds, fleet.refused) == (rounds, [])
+
+
+def test_nobody_goes_on_from_a_champion_that_no_node_has_any_more() -> None:
+    cluster = rules.learning()
+    cluster.do(replace(rules.START, machine_ms=ROUNDS * 1_000))
+    for name, member in (("w", rules.WEAK), ("s", rules.STRONG)):
+        cluster.do(*rules.promoted(name, "first", member))
+    cluster.do(EndBranch(rules.THIRD, "failed", "no such rate"), DropHolder(digest_of("w"), "trainer"))
+    cluster.do(item("x", config=rules.WEAK), bound("x", "a"), started("x"))
+    cluster.after(2_000, beating=("a",))
+    (command,) = run_populations(cluster.state)
+    assert isinstance(command, EndRound)
+    assert (command.round.weakest, command.round.strongest) == (rules.THIRD, rules.STRONG)
+
+
+@pytest.mark.parametrize("members", [2, 4])
+def test_a_member_whose_programs_fail_goes_on_from_the_strongest_of_the_others(members: int) -> None:
+    fleet = population(6, members)
+    failing = f"{NAME}-2"
+    fleet.must(EndBranch(failing, "failed", "the loss is not a number"))
+    while fleet.state.branches[failing].status is BranchStatus.FAILED:
+        fleet.turn()
+    said = fleet.population.rounds[-1]
+    assert (said.weakest, fleet.state.branches[failing].spec.changes) == (failing, said.changes)
+    assert fleet.elo(failing) == fleet.elo(said.strongest)
+    ended(fleet)
+    assert fleet.state.branches[failing].status is BranchStatus.COMPLETED
+    assert fleet.refused == []

@@ -1,0 +1,229 @@
+"""Searches in virtual time: the real policies and the real optimizer, on machines that only pretend."""
+
+from __future__ import annotations
+
+import io
+import math
+import random
+import zlib
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+
+import numpy as np
+import pytest
+from cmaes import CatCMAwM
+from msgspec.structs import replace
+
+from executors.jobs.search_messages import Question, join, split
+from executors.workloads.cma_es import answer
+from ringrift_cluster.controllers.experiments.searches import TEMPLATE, run_searches
+from statemachine import snapshot_format
+from statemachine.commands.jobs import CompleteJob, FailJob
+from statemachine.commands.searches import StartSearch, TellCandidate
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.errors import Done
+from statemachine.schema.jobs import Job
+from statemachine.schema.searches import Search
+from statemachine.searches import FAILED, evaluation_name
+from statemachine.types import Dimension
+from tests.support import fleet
+from tests.support.state_machine import setting, template
+
+Function = Callable[[Sequence[float]], float]
+
+
+def sphere(x: Sequence[float]) -> float:
+    return sum((one - 0.3) ** 2 for one in x)
+
+
+def rosenbrock(x: Sequence[float]) -> float:
+    return sum(100 * (b - a * a) ** 2 + (1 - a) ** 2 for a, b in pairwise(x))
+
+
+def noisy(x: Sequence[float]) -> float:
+    """The sphere with up to 5 % of noise, the same wherever a point is evaluated."""
+    return sphere(x) * (1 + zlib.crc32(repr(x).encode()) / 2**32 / 20)
+
+
+def alone(function: Function, dimensions: int, target: float, seed: int) -> tuple[int, float]:
+    """The evaluations that the library needs in one loop, and the best value."""
+    optimizer = CatCMAwM(
+        x_space=[[0.0, 1.0]] * dimensions, mean=np.full(dimensions, 0.5), sigma=0.25, cov=np.eye(dimensions)
+    )
+    evaluations, best = 0, math.inf
+    for generation in range(1, 1_000):
+        optimizer.reseed_rng(seed + generation)
+        asked = [optimizer.ask() for _ in range(optimizer.population_size)]
+        told = [(one, function([-2 + 4 * at for at in one.x.tolist()])) for one in asked]
+        evaluations += len(told)
+        best = min(best, *(value for _, value in told))
+        if best <= target:
+            return evaluations, best
+        optimizer.tell(told)
+    raise AssertionError("the library found nothing")
+
+
+class Searching(fleet.Fleet):
+    """A fleet that evaluates candidates with a function of x0, x1 and so on."""
+
+    def __init__(self, function: Function, **search: object) -> None:
+        super().__init__(peers=2, slots=8)
+        self.function = function
+        # Nothing else is learnt here, which saves most of the time.
+        idle = [setting(f"config/{key}", replace(one, enabled=False)) for key, one in self.state.configs().items()]
+        self.apply(template("probe"), *idle)
+        evaluation = AddWork("any", "search", template="probe", priority=90, params={"games": "5"})
+        space = search.pop("space", None) or tuple(Dimension(f"x{n}", "-2", "2") for n in range(3))
+        (done,) = self.apply(StartSearch("s", space, evaluation, "loss", **search))  # type: ignore[arg-type]
+        assert isinstance(done, Done), done
+
+    @property
+    def search(self) -> Search:
+        return self.state.searches["s"]
+
+    def result(self, job: Job) -> CompleteJob:
+        spec = self.state.work[job.work].spec
+        if spec.template == TEMPLATE:
+            found = answer(join(spec.params, Question))
+            return CompleteJob(job.job, job.fence, {"candidates": len(found.candidates)}, split(found))
+        if spec.template != "probe":
+            return super().result(job)
+        assert spec.params["games"] == "5"
+        value = self.function([float(spec.params[f"x{n}"]) for n in range(len(spec.params) - 1)])
+        return CompleteJob(job.job, job.fence, metrics={"loss": repr(value)})
+
+    def run(self, turns: int = 2_000) -> Search:
+        while self.search.status == "running":
+            self.turn()
+            turns -= 1
+            assert turns, f"it does not end: {self.search}"
+        return self.search
+
+
+class Troubled(Searching):
+    """Leaders die again and again: what one decided is lost, or decided once more by the next one."""
+
+    rng = random.Random(5)
+
+    def decide(self, step_ms: int = 100) -> int:
+        if self.rng.random() < 0.7:
+            return super().decide(step_ms)
+        if self.rng.random() < 0.5:
+            # The next leader begins with a snapshot.
+            frozen = snapshot_format.freeze(self.machine)
+            file = io.BytesIO()
+            snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ("a",)), file)
+            file.seek(0)
+            self.machine = snapshot_format.read(file)[1]
+            return 0
+        commands = run_searches(self.state)
+        if commands:
+            self.apply(*commands)
+            self.apply(*commands)
+        return len(commands)
+
+    def finish(self, job: Job) -> list:
+        if self.rng.random() < 0.2:
+            return self.apply(FailJob(job.job, job.fence, "lost", "its node is gone"))
+        return super().finish(job)
+
+
+@pytest.mark.parametrize(("function", "target"), [(sphere, 1e-3), (rosenbrock, 1e-2), (noisy, 1e-3)])
+def test_a_search_needs_the_evaluations_that_the_library_needs_alone_also_when_leaders_die(function, target):
+    expected = alone(function, 3, target, seed=7)
+    for kind in (Searching, Troubled):
+        row = kind(function, target=str(target), seed=7, generations=1_000).run()
+        assert row.status == "completed"
+        assert "its target" in row.reason
+        # The last generation ends with the value that reaches the target.
+        assert expected[0] - len(row.values) < row.evaluations <= expected[0]
+        assert float(row.best.value) <= target
+        assert math.isclose(function([float(x) for x in row.best.candidate]), float(row.best.value))
+
+
+def test_a_search_ends_when_its_generations_are_over_or_bring_nothing():
+    row = Searching(sphere, generations=3).run()
+    assert (row.generation, row.reason) == (3, "its 3 generations are over")
+    row = Searching(lambda x: 1.0, patience=4).run()
+    assert (row.generation, row.reason) == (5, "4 generations brought no better value")
+
+
+def test_a_search_ends_when_its_optimizer_expects_nothing_better():
+    row = Searching(sphere, space=(Dimension("x0", "0", "1"),), generations=1_000).run()
+    assert row.reason == "its optimizer expects no better values"
+    assert float(row.best.value) < 1e-12
+
+
+def test_a_generation_moves_on_without_its_slowest_candidates():
+    search = Searching(sphere, population=6, spare=2, generations=2)
+    while not search.search.values:
+        search.turn()
+    slow = [evaluation_name("s", 1, number) for number in (0, 5)]
+    while search.search.generation == 1:
+        search.decide()
+        for job in search.live():
+            if job.work not in slow:
+                search.finish(job)
+        search.beat()
+    assert {search.state.work[name].status for name in slow} == {"cancelled"}
+    assert search.run().status == "completed"
+
+
+def test_candidates_whose_evaluation_fails_count_as_the_worst():
+    def fragile(x: Sequence[float]) -> float:
+        return math.nan if x[0] > 1 else sphere(x)
+
+    row = Searching(fragile, target="0.01", generations=200).run()
+    assert row.status == "completed"
+    assert row.failures > 0
+    assert "no finite number" in row.reason or "target" in row.reason
+
+
+def test_a_search_fails_when_most_of_its_evaluations_do():
+    row = Searching(lambda x: math.inf).run()
+    assert (row.status, row.generation) == ("failed", 1)
+    assert "7 of 7 evaluations failed" in row.reason
+    assert "loss = 'inf'" in row.reason
+
+
+def test_a_search_says_which_measures_its_evaluations_report():
+    search = Searching(sphere)
+    search.result = lambda job: (  # type: ignore[method-assign]
+        CompleteJob(job.job, job.fence, {"games": 5})
+        if search.state.work[job.work].spec.template == "probe"
+        else Searching.result(search, job)
+    )
+    assert "reports no 'loss'; it reports games" in search.run().reason
+
+
+def test_a_search_fails_when_its_optimizer_cannot_answer():
+    search = Searching(sphere)
+    search.result = lambda job: (  # type: ignore[method-assign]
+        CompleteJob(job.job, job.fence, metrics={"part-000": "{"})
+        if search.state.work[job.work].spec.template == TEMPLATE
+        else Searching.result(search, job)
+    )
+    assert "is not understood" in search.run().reason
+    search = Searching(sphere)
+    search.decide()
+    search.apply(CancelWork("search/s/1/ask", "by hand"))
+    assert search.run().reason == "search/s/1/ask is cancelled: by hand"
+
+
+def test_candidates_may_be_evaluated_outside():
+    search = Searching(sphere)
+    search.apply(StartSearch("desk", (Dimension("x", "0", "1"),), generations=2))
+    while search.state.searches["desk"].status == "running":
+        search.turn()
+        row = search.state.searches["desk"]
+        for number, value in enumerate(row.values):
+            if not value:
+                search.apply(TellCandidate("desk", row.generation, number, row.candidates[number][0]))
+    row = search.state.searches["desk"]
+    assert (row.evaluations, row.best.value) == (8, row.best.candidate[0])
+    assert not [name for name in search.state.work if name.startswith("search/desk/") and not name.endswith("ask")]
+
+
+def test_the_failed_value_is_no_number():
+    with pytest.raises(ValueError):
+        float(FAILED)

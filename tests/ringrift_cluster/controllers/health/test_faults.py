@@ -1,0 +1,80 @@
+"""Hung jobs are stopped with their evidence; below feature level 2, nodes are let go of when most are held back."""
+
+from __future__ import annotations
+
+from ringrift_cluster.controllers.health import faults
+from ringrift_cluster.controllers.health.faults import release_held_nodes, stop_hung_jobs
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import StopJob
+from statemachine.commands.peers import DrainPeer
+from statemachine.settings import Limits, Timing
+from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, setting, started
+
+
+def silent_jobs(count: int) -> Cluster:
+    cluster = given(setting("timing", Timing(hung_floor_ms=60_000)), node("a", slots=16))
+    for n in range(3):
+        cluster.do(item(f"ok{n}"), bound(f"ok{n}", "a"), started(f"ok{n}"))
+        cluster.after(10_000, beating=("a",)).do(completed(f"ok{n}"))
+    for n in range(count):
+        cluster.do(item(f"w{n}"), bound(f"w{n}", "a"), started(f"w{n}"))
+    return cluster
+
+
+def test_jobs_that_hang_are_stopped_as_failures_of_their_own_class() -> None:
+    cluster = silent_jobs(2)
+    cluster.do(item("young"), bound("young", "a"))
+    assert stop_hung_jobs(cluster.state) == []
+    cluster.after(60_000, beating=("a",))
+    stops = stop_hung_jobs(cluster.state)
+    assert [(s.job, s.error_class) for s in stops if isinstance(s, StopJob)] == [("w0.1", "hung"), ("w1.1", "hung")]
+    cluster.do(*stops)
+    assert stop_hung_jobs(cluster.state) == []
+
+
+def test_a_pass_stops_a_bounded_number(monkeypatch) -> None:
+    monkeypatch.setattr(faults, "MAX_STOPPED", 2)
+    cluster = silent_jobs(4).after(60_000, beating=("a",))
+    assert len(stop_hung_jobs(cluster.state)) == 2
+
+
+def fail_on(cluster: Cluster, *peers: str) -> None:
+    for peer in peers:
+        work = f"{peer}-{cluster.index}"
+        cluster.do(item(work, config=work), bound(work, peer), failed(work))
+
+
+def lifted(cluster: Cluster) -> list[str]:
+    return [command.peer for command in release_held_nodes(cluster.state) if isinstance(command, DrainPeer)]
+
+
+def test_nodes_are_let_go_of_once_more_than_half_of_their_sort_are_held_back() -> None:
+    nodes = (node("v", slots=0), node("a"), node("b"), node("c"), node("d"), node("g", gpus=1))
+    cluster = given(setting("limits", Limits(failures_before_hold=1)), *nodes)
+    fail_on(cluster, "a", "b")
+    assert lifted(cluster) == []
+    fail_on(cluster, "c")
+    assert lifted(cluster) == ["a", "b", "c"]
+    cluster.do(*release_held_nodes(cluster.state))
+    assert lifted(cluster) == []
+    assert not any(peer.held_until_ms or peer.draining for peer in cluster.state.peers.values())
+
+
+def test_the_only_node_with_gpus_is_not_held_back_for_long() -> None:
+    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a"), node("g", gpus=1))
+    fail_on(cluster, "g")
+    assert lifted(cluster) == ["g"]
+
+
+def test_a_node_that_an_operator_drains_stays_drained() -> None:
+    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a"))
+    fail_on(cluster, "a")
+    cluster.do(DrainPeer("a", True, "it goes"))
+    assert lifted(cluster) == []
+
+
+def test_from_level_2_on_the_state_machine_sees_to_it() -> None:
+    cluster = given(setting("limits", Limits(failures_before_hold=1)), node("a", feature_level=2))
+    fail_on(cluster, "a")
+    cluster.do(RaiseFeatureLevel(2))
+    assert lifted(cluster) == []

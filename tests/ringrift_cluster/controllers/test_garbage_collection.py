@@ -1,0 +1,238 @@
+"""Retention: which files are forgotten, and which never."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.garbage_collection import expire_artifacts
+from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.jobs import SaveCheckpoint
+from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
+from statemachine.commands.plans import EndPlan, StartPlan
+from statemachine.project_versions import PROJECT, ProjectVersion
+from statemachine.settings import Retention
+from statemachine.types import Evidence, Format, Input, Output
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    completed,
+    digest_of,
+    files,
+    game_config,
+    given,
+    item,
+    learnt,
+    model_file,
+    node,
+    participant,
+    played,
+    project,
+    ran,
+    setting,
+    template,
+    trained,
+)
+
+
+def forgotten(cluster: Cluster) -> list[str]:
+    commands = expire_artifacts(cluster.state)
+    assert all(isinstance(command, ForgetArtifact) for command in commands)
+    return [command.digest for command in commands if isinstance(command, ForgetArtifact)]
+
+
+def league(*names: str) -> Cluster:
+    """Models that were champion one after the other; the last one is."""
+    cluster = given(template(), game_config(), *(step for name in names for step in trained(name)))
+    for number, name in enumerate(names):
+        previous = digest_of(names[number - 1]) if number else ""
+        cluster.do(PromoteModel(CONFIG, digest_of(name), previous, Evidence("operator", note="by hand")))
+        cluster.after(1_000)
+    return cluster
+
+
+def test_old_champions_are_forgotten_but_the_latest_and_those_that_are_read() -> None:
+    cluster = league("m1", "m2", "m3", "m4", "m5")
+    cluster.do(*trained("candidate"))
+    assert forgotten(cluster) == []
+    cluster.do(setting("retention", Retention(former_models=1)))
+    cluster.do(item("e1", "evaluation", inputs=(Input("opponent", digest_of("m2")),)))
+    assert forgotten(cluster) == [digest_of("m1"), digest_of("m3")]
+    cluster.do(*expire_artifacts(cluster.state))
+    assert forgotten(cluster) == []
+
+
+def test_rejected_models_are_forgotten_but_the_latest() -> None:
+    cluster = league("m1")
+    for number in range(4):
+        cluster.do(*trained(f"r{number}"))
+        cluster.do(StartGauntlet(f"g{number}", CONFIG, digest_of(f"r{number}"), "random"))
+        cluster.do(ConcludeGauntlet(f"g{number}", "abandoned", Evidence("gauntlet")))
+    assert forgotten(cluster) == []
+    cluster.do(setting("retention", Retention(rejected_models=3)))
+    assert forgotten(cluster) == [digest_of("r0")]
+    cluster.do(setting("retention", Retention(rejected_models=0)))
+    assert forgotten(cluster) == [digest_of(f"r{n}") for n in range(4)]
+
+
+def test_a_candidate_that_could_not_be_tested_is_kept_until_a_later_model_is_champion() -> None:
+    cluster = league("m1")
+    cluster.do(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)), *trained("c"), *trained("m2"))
+    cluster.do(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('m1')}@policy-only"))
+    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    assert forgotten(cluster) == []
+    cluster.do(PromoteModel(CONFIG, digest_of("m2"), digest_of("m1"), Evidence("operator", note="by hand")))
+    assert forgotten(cluster) == [digest_of("c")]
+
+
+def test_a_candidate_that_could_not_be_tested_is_kept_beside_an_untrained_champion() -> None:
+    cluster = given(template(), game_config(), *trained("c"), *trained("untrained"))
+    cluster.do(RaiseFeatureLevel(2), setting("retention", Retention(rejected_models=0)))
+    cluster.do(PromoteModel(CONFIG, digest_of("untrained"), "", Evidence("initial")))
+    cluster.do(StartGauntlet("g", CONFIG, digest_of("c"), f"{digest_of('untrained')}@policy-only"))
+    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    assert forgotten(cluster) == []
+
+
+def test_packed_code_is_forgotten_when_no_project_has_listed_it_for_long() -> None:
+    cluster = given(RaiseFeatureLevel(3), setting("retention", Retention(work_ms=60_000)))
+    listed, old, read = (digest_of(name) for name in ("listed", "old", "read"))
+    for digest in (listed, old, read):
+        cluster.do(RegisterArtifact(digest, 9, PROJECT, "", "a"))
+    cluster.do(project(ProjectVersion(listed)))
+    cluster.do(item("w", inputs=(Input("code", read),)))
+    assert forgotten(cluster) == []
+    cluster.after(62_000)
+    assert forgotten(cluster) == [old]
+
+
+def test_what_a_kept_model_needs_is_passed_over_and_a_model_made_again_goes_with_its_item() -> None:
+    cluster = given(RaiseFeatureLevel(3), node("a"), template(), game_config())
+    cluster.do(setting("retention", Retention(work_ms=60_000, former_models=1, window_multiple=1)))
+    for number in range(3):
+        cluster.do(*played(f"g{number}", 5_000))
+    cluster.do(*learnt(item("t", "training", inputs=files("g0")), "m"), ReproduceModel(digest_of("m"), "again", 1))
+    cluster.do(bound("again", "a"), completed("again", counts={}, outputs=(model_file("twin"),)))
+    assert forgotten(cluster) == [digest_of("g0"), digest_of("g1")]
+    cluster.do(KeepModel(digest_of("m"), keep=True))
+    assert forgotten(cluster) == [digest_of("g1")]
+    cluster.after(120_000, beating=("a",))
+    assert forgotten(cluster) == [digest_of("g1"), digest_of("twin")]
+    cluster.do(*expire_artifacts(cluster.state))
+
+
+def playing(level: int = 4, **training: int) -> Cluster:
+    """A config with a champion that keeps one window of 20 games, and finished work for a minute."""
+    cluster = league("m0")
+    config = cluster.state.configs()[CONFIG]
+    config = replace(config, training=replace(config.training, window_games=20, **training))
+    cluster.do(RaiseFeatureLevel(level), node("a"), setting(f"config/{CONFIG}", config))
+    cluster.do(setting("retention", Retention(window_multiple=1, work_ms=60_000, rejected_models=0)))
+    return cluster
+
+
+def play(cluster: Cluster, *names: str, config: str = CONFIG) -> None:
+    cluster.do(*(step for name in names for step in played(name, config=config)))
+
+
+def digests(*names: str) -> list[str]:
+    return [digest_of(name) for name in names]
+
+
+def test_a_model_that_plays_in_a_tournament_is_kept_until_the_tournament_ends() -> None:
+    cluster = playing()
+    cluster.do(*trained("weak"), RefuseModel(CONFIG, digest_of("weak"), "it loses"))
+    cluster.do(StartPlan("cup", CONFIG, Format.FIXED, (participant("weak"), "random"), 4))
+    assert forgotten(cluster) == []
+    cluster.do(EndPlan("cup", "cancelled"))
+    assert forgotten(cluster) == digests("weak")
+
+
+@pytest.mark.parametrize(("growth_percent", "kept"), [(0, 2), (100, 8)])
+def test_the_kept_games_grow_with_the_window(growth_percent: int, kept: int) -> None:
+    cluster, names = playing(window_growth_percent=growth_percent), [f"g{n}" for n in range(10)]
+    play(cluster, *names)
+    assert forgotten(cluster) == digests(*names[:-kept])
+
+
+@pytest.mark.parametrize("growth_percent", [0, 40])
+def test_an_import_displaces_no_played_games_and_expires_when_newer_games_fill_the_window(growth_percent: int) -> None:
+    cluster = playing(window_growth_percent=growth_percent)
+    play(cluster, "g0", "g1")
+    cluster.do(AddGames(digest_of("archive"), 9, CONFIG, "a", 100))
+    assert forgotten(cluster) == []
+    play(cluster, *(f"later{n}" for n in range(8)))
+    assert set(forgotten(cluster)) >= set(digests("g0", "g1", "archive"))
+
+
+def test_lost_files_do_not_fill_the_window_and_are_kept_for_the_return_of_their_holder() -> None:
+    cluster = playing()
+    play(cluster, "g0", "g1", "g2", "lost0", "lost1")
+    cluster.do(*(DropHolder(digest, "a") for digest in digests("lost0", "lost1")))
+    assert forgotten(cluster) == digests("g0")
+    cluster.do(*(AddHolder(digest, "a") for digest in digests("lost0", "lost1")))
+    assert forgotten(cluster) == digests("g0", "g1", "g2")
+
+
+def test_an_idle_branch_holds_only_its_own_window_and_its_games_outlive_it_for_a_while() -> None:
+    cluster, branch = playing(), f"{CONFIG}.idle"
+    play(cluster, "g0", "g1")
+    cluster.do(StartBranches((BranchSpec(branch, CONFIG, "idle"),)))
+    play(cluster, "b0", config=branch)
+    play(cluster, "g2", "g3", "g4", "g5")
+    assert forgotten(cluster) == digests("g0", "g2", "g3")
+    cluster.do(EndBranch(branch, "cancelled", "enough"))
+    assert forgotten(cluster) == digests("g0", "g1", "g2", "g3")
+    cluster.after(62_000, beating=("a",))
+    assert forgotten(cluster) == digests("g0", "g1", "g2", "g3", "b0")
+
+
+def output(name: str, kind: str = "dataset") -> Output:
+    return Output(name, digest_of(name), 9, kind)
+
+
+def export_and_train(cluster: Cluster, generation: int) -> None:
+    """Make the export `d<generation>`, and from it the candidate `m<generation>` with the by-product `log...`."""
+    name = f"training-{CONFIG}-g{generation}-0"
+    cluster.do(*ran(item(f"{name}-export", "export"), outputs=(output(f"d{generation}"),)))
+    training = item(name, "training", inputs=(Input("data", digest_of(f"d{generation}")),))
+    cluster.do(*ran(training, outputs=(model_file(f"m{generation}"), output(f"log{generation}", "log"))))
+
+
+@pytest.mark.parametrize("level", [3, 4])
+def test_exports_expire_except_those_of_contenders_kept_models_and_the_latest(level: int) -> None:
+    cluster = playing(level)
+    for generation in range(1, 6):
+        export_and_train(cluster, generation)
+    cluster.do(PromoteModel(CONFIG, digest_of("m1"), digest_of("m0"), Evidence("operator", note="by hand")))
+    cluster.do(KeepModel(digest_of("m2"), keep=True))
+    cluster.do(*(RefuseModel(CONFIG, digest, "it loses") for digest in digests("m2", "m3", "m5")))
+    assert set(forgotten(cluster)) == set(digests("m3", "m5", *(["d3"] if level == 4 else [])))
+    cluster.do(*expire_artifacts(cluster.state))
+    cluster.after(62_000, beating=("a",))
+    assert set(forgotten(cluster)) == (set(digests("d1", "d4", "d5", "log3", "log5")) if level == 4 else set())
+
+
+@pytest.mark.parametrize("kind", ["dataset", "report", "heuristic", "checkpoint"])
+def test_uploads_and_outputs_of_the_items_of_users_never_expire(kind: str) -> None:
+    cluster = playing()
+    names = ("mine", "0123456789abcdef" * 2, f"export-{CONFIG}-1", f"training-{CONFIG}-mine", "training-other-g1-0-x")
+    for name in names:
+        cluster.do(*ran(item(name, "export"), outputs=(output(name, kind),)))
+    cluster.do(RegisterArtifact(digest_of("upload"), 9, kind, CONFIG, "a"))
+    cluster.after(62_000, beating=("a",))
+    assert forgotten(cluster) == []
+
+
+def test_the_checkpoints_of_an_unfinished_step_never_expire() -> None:
+    cluster = playing()
+    for number in range(2):
+        name = f"training-{CONFIG}-g{number + 1}-0-export"
+        cluster.do(item(name, "export"), bound(name, "a"))
+        job = cluster.state.jobs[f"{name}.1"]
+        cluster.do(SaveCheckpoint(job.job, job.fence, digest_of(name), 9))
+    assert forgotten(cluster) == []

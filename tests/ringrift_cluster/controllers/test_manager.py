@@ -1,0 +1,122 @@
+"""What the policies decide, on its way into the log."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from typing import Any, cast
+
+import httpx
+import pytest
+
+from ringrift_cluster.controllers import manager
+from ringrift_cluster.controllers.manager import Controllers
+from statemachine.commands import Command
+from statemachine.commands.cluster import PauseCluster
+from statemachine.commands.work import AddWork
+from statemachine.entries import MAX_ENTRY_BYTES
+from statemachine.state import State
+from statemachine.types import Input
+from tests.support.memory_replica import MemoryReplica
+from tests.support.state_machine import digest_of
+
+
+@pytest.fixture(autouse=True)
+def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "IDLE_S", 0.001)
+    monkeypatch.setattr(manager, "MIN_PAUSE_S", 0.001)
+
+
+async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Controllers, list[Sequence[bytes]]]:
+    """What one look of a policy that wants these commands comes to."""
+    replica = MemoryReplica()
+    seen: list[Sequence[bytes]] = []
+    commit = replica.commit
+
+    def noted(batch: Sequence[bytes]) -> Any:
+        seen.append(batch)
+        return commit(batch)
+
+    replica.commit = noted  # type: ignore[method-assign]
+
+    def policy(state: State) -> list[Command]:
+        return [] if seen else list(commands)
+
+    async with httpx.AsyncClient() as http:
+        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (policy, 5.0)})
+        task = asyncio.create_task(controllers.run())
+        while not controllers.reports["test"].rounds:
+            await asyncio.sleep(0)
+        task.cancel()
+    return replica, controllers, seen
+
+
+async def test_many_large_commands_of_one_look_are_no_larger_together_than_an_entry() -> None:
+    inputs = tuple(Input(f"games-{n:04d}.npz", digest_of(str(n))) for n in range(1_000))
+    trainings = [AddWork(f"training-{n}", "training", f"config{n}", inputs=inputs) for n in range(12)]
+    replica, _, seen = await proposals(trainings)
+    assert list(replica.machine.state.work) == [f"training-{n}" for n in range(12)]
+    assert all(sum(map(len, batch)) < MAX_ENTRY_BYTES for batch in seen)
+
+
+async def test_a_command_that_the_log_could_not_take_holds_up_none_of_the_others() -> None:
+    large = {str(n): "x" * 4_000 for n in range(100)}
+    wanted = [AddWork("w1", "selfplay"), AddWork("w" * 97, "selfplay"), AddWork("w2", "selfplay", params=large)]
+    replica, controllers, _ = await proposals([*wanted, AddWork("w3", "selfplay")])
+    assert list(replica.machine.state.work) == ["w1", "w3"]
+    assert controllers.refusals == {"unfit": 2}
+
+
+async def test_what_the_law_refuses_in_earnest_is_not_proposed_again_with_every_entry() -> None:
+    replica = MemoryReplica()
+    wanted = AddWork("w1", "selfplay", template="nobody-set-it")
+
+    async with httpx.AsyncClient() as http:
+        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (lambda state: [wanted], 60.0)})
+        task = asyncio.create_task(controllers.run())
+        while not controllers.reports["test"].rounds:
+            await asyncio.sleep(0)
+        for _ in range(20):
+            replica.tick(100)
+            await asyncio.sleep(0.01)
+        task.cancel()
+    assert controllers.refusals == {"invalid": 1}
+
+
+async def test_a_paused_cluster_is_left_as_it_is_until_it_goes_on() -> None:
+    replica = MemoryReplica()
+    replica.run(PauseCluster(paused=True, reason="power work"))
+
+    def adding(name: str) -> manager.Policy:
+        return lambda state: [] if name in state.work else [AddWork(name, "selfplay")]
+
+    async with httpx.AsyncClient() as http:
+        policies = {name: (adding(name), 0.01) for name in ("test", "holds")}
+        controllers = Controllers(cast(Any, replica), http=http, policies=policies)
+        task = asyncio.create_task(controllers.run())
+        async with asyncio.timeout(30):
+            while min(controllers.reports[name].rounds for name in policies) < 3:
+                await asyncio.sleep(0.001)
+            assert list(replica.machine.state.work) == ["holds"]
+            replica.run(PauseCluster(paused=False))
+            while "test" not in replica.machine.state.work:
+                await asyncio.sleep(0.001)
+        task.cancel()
+
+
+async def test_a_policy_that_found_much_to_do_goes_on_without_waiting_for_news() -> None:
+    replica = MemoryReplica()
+    left = [AddWork(f"w{n}", "selfplay") for n in range(3 * manager.BATCH + 5)]
+
+    def policy(state: State) -> list[Command]:
+        found = left[: manager.BATCH]
+        del left[: manager.BATCH]
+        return list(found)
+
+    async with httpx.AsyncClient() as http:
+        controllers = Controllers(cast(Any, replica), http=http, policies={"test": (policy, 600.0)})
+        task = asyncio.create_task(controllers.run())
+        async with asyncio.timeout(30):
+            while len(replica.machine.state.work) < 3 * manager.BATCH + 5:
+                await asyncio.sleep(0.001)
+        task.cancel()

@@ -1,0 +1,235 @@
+"""What clients' items get from their config, and which engines a template plays."""
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from executors.jobs import engine_modes
+from ringrift_cluster.adoption import project
+from ringrift_cluster.api.new_items import Notes, misfit
+from ringrift_cluster.config.settings_profiles import Profile
+from ringrift_cluster.controllers.experiments.searches import run_searches
+from ringrift_cluster.controllers.work_defaults import complete, stage_problem
+from statemachine import setting_texts
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import RenewJobs
+from statemachine.commands.searches import BeginGeneration, StartSearch
+from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.types import Dimension, Input, JobProgress, Needs
+from tests.support.fleet import Fleet
+
+CONFIG = "square8_2p"
+OLD = Path("/opt/ringrift/ai-service")
+
+
+@pytest.fixture(scope="module")
+def fleet():
+    return Fleet(profile=Profile.FLEET)
+
+
+@pytest.fixture(scope="module", params=[True, False], ids=["gpus", "cpus"])
+def adopted(request, tmp_path_factory):
+    """A cluster whose loop runs the scripts of a RingRift checkout, with every shipped template."""
+    checkout = tmp_path_factory.mktemp("checkout")
+    for name in ("scripts/run_self_play_soak.py", "scripts/evaluate_ai_models.py", "app/training/train.py"):
+        (checkout / name).parent.mkdir(parents=True, exist_ok=True)
+        (checkout / name).touch()
+    found = project.find(checkout, "python", request.param)
+    made = Fleet()
+    for path in sorted(project.TEMPLATES.glob("*.json")):
+        setting = project.placed(project.shipped(path.stem), checkout, "python")
+        made.apply(ChangeSetting(f"template/{path.stem}", setting_texts.encode(setting)))
+    made.apply(ChangeSetting(f"config/{CONFIG}", setting_texts.encode(project.game_config(found, CONFIG))))
+    return made, request.param
+
+
+def wait(fleet, minutes):
+    for _ in range(30 * minutes):
+        fleet.apply(step_ms=2_000)
+
+
+def queued(fleet, work_type="selfplay", template="", config=CONFIG, **more):
+    """The item as its command is, and why it is refused."""
+    item = complete(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
+    return item, misfit(fleet.state, item)
+
+
+def test_an_item_without_a_template_gets_that_of_its_stage_with_parameters_and_needs(fleet):
+    item, problem = queued(fleet, params={"games": "5", "engine_mode": "policy_only"})
+    stage = fleet.state.config(CONFIG).selfplay.stage
+    assert (item.template, item.needs, problem) == ("selfplay", stage.needs, "")
+    assert item.params == stage.params | {"games": "5", "engine": "policy_only"}
+    assert item.needs.gpus == 1
+
+
+def test_an_item_with_the_template_of_a_stage_has_its_needs_and_its_own_come_first(fleet):
+    item, _ = queued(fleet, template="selfplay", params={"engine": "gumbel-mcts"})
+    assert item.needs.gpus == 1
+    item, _ = queued(fleet, template="selfplay", needs=Needs(cpu_slots=2))
+    assert item.needs == Needs(cpu_slots=2)
+    item, _ = queued(fleet, "probe", template="evaluation", params={"a": "random", "b": "heuristic"})
+    assert item.needs == fleet.state.config(CONFIG).gate.stage.needs
+    assert queued(fleet, template="selfplay", config="")[0].needs is None
+
+
+@pytest.mark.parametrize("work_type", ["training", "evaluation", "a-type-of-ones-own"])
+def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(fleet, work_type):
+    item, problem = queued(fleet, work_type)
+    assert (item.template, problem) == ("", "")
+    said = Notes(fleet.state, [item]).on(item)
+    assert "waits for a worker" in said
+    assert ("lacks" in said) is (work_type != "a-type-of-ones-own")
+
+
+def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
+    def said(work_type):
+        item, _ = queued(fleet, work_type, config="")
+        return Notes(fleet.state, [item]).on(item)
+
+    first = next(iter(fleet.state.configs()))
+    assert f"with a config, such as {first}, or a template are run by the cluster" in said("selfplay")
+    assert "items with a template are run by the cluster" in said("a-type-of-ones-own")
+    fleet.apply(ClaimWork("c-1", "worker", work_types=("export",)))
+    assert said("export").endswith("a worker that claims it")
+
+
+def test_a_training_that_has_its_games_runs_on_a_node(fleet):
+    assert queued(fleet, "training", inputs=(Input("games-0", "a" * 64),))[0].template == "training"
+
+
+@pytest.mark.parametrize("template", ["", "selfplay"])
+def test_an_item_that_is_queued_before_the_first_model_waits_for_it_and_has_it(template):
+    fleet = Fleet()
+    fleet.decide()
+    new = AddWork("sp-1", "selfplay", CONFIG, template=template, params={"games": "5"})
+    item = complete(fleet.state, new)
+    assert (item.template, item.depends_on, misfit(fleet.state, item)) == ("selfplay", (f"initial-{CONFIG}-0",), "")
+    fleet.apply(item)
+    for _ in range(3):
+        (answer,) = fleet.apply(complete(fleet.state, new))
+        assert answer.value["repeat"]
+        fleet.turn()
+    (model,) = fleet.state.work["sp-1"].spec.inputs
+    assert (model.name, fleet.state.models[model.digest].generation) == ("model", 0)
+
+
+def test_an_engine_that_needs_a_model_is_refused_while_there_is_none_and_nobody_makes_one(adopted):
+    fleet, _ = adopted
+    for engine in ("mcts", "nn-descent", "mixed"):
+        item, problem = queued(fleet, params={"engine": engine})
+        assert (item.template, f"{CONFIG} has no model yet" in problem) == ("engine-selfplay", True)
+    fleet = Fleet()
+    fleet.apply(ClaimWork("c-1", "worker-1", work_types=("selfplay",), configs=(CONFIG,)))
+    assert queued(fleet, params={"engine": "mcts"}) == (
+        AddWork("new", "selfplay", CONFIG, params={"engine": "mcts"}),
+        "",
+    )
+
+
+def test_what_workers_claim_themselves_stays_theirs():
+    fleet = Fleet(profile=Profile.FLEET)
+    fleet.apply(ClaimWork("c-1", "worker-1", work_types=("selfplay",), configs=(CONFIG,)))
+    assert queued(fleet)[0].template == ""
+    assert queued(fleet, config="hex8_2p")[0].template == "selfplay"
+    assert queued(fleet, "initial")[0].template == "initial"
+    wait(fleet, 11)
+    assert queued(fleet)[0].template == "selfplay", "the worker has not asked for ten minutes"
+
+
+def test_a_worker_that_works_on_an_item_for_long_is_still_one():
+    fleet = Fleet(profile=Profile.FLEET)
+    _, (grant,) = (one.value for one in fleet.apply(AddWork("mine", "selfplay"), ClaimWork("c-1", "worker-1")))
+    for _ in range(11):
+        wait(fleet, 1)
+        fleet.apply(RenewJobs((JobProgress(grant["job"], grant["fence"]),)))
+    assert queued(fleet)[0].template == ""
+
+
+def test_the_same_item_again_is_the_same_whatever_has_changed_since():
+    fleet = Fleet(profile=Profile.FLEET)
+    new = AddWork("sp-1", "selfplay", config=CONFIG, params={"games": "5"})
+    fleet.apply(complete(fleet.state, new))
+    fleet.apply(ClaimWork("c-1", "worker-1", work_types=("other", "selfplay"), configs=("hex8_2p", CONFIG)))
+    (answer,) = fleet.apply(complete(fleet.state, new))
+    assert answer.value["repeat"]
+
+
+@pytest.mark.parametrize("config", [CONFIG, ""])
+def test_an_item_with_other_parameters_is_another_item(config):
+    fleet = Fleet(profile=Profile.FLEET)
+    new = AddWork("sp-1", "selfplay", config=config, params={"games": "5"})
+    fleet.apply(complete(fleet.state, new))
+    for params in ({"games": "6"}, {"games": "5", "seed": "1"}, *([] if config else [{}])):
+        (answer,) = fleet.apply(complete(fleet.state, replace(new, params=params)))
+        assert answer.code == "conflict"
+
+
+@pytest.mark.parametrize("engine", engine_modes.ENGINES)
+def test_every_engine_leads_to_a_program_that_plays_it_with_model_and_gpu(adopted, engine):
+    fleet, gpus = adopted
+    item, problem = queued(fleet, params={"engine_mode": engine}, inputs=(Input("model", "a" * 64),))
+    assert problem == ""
+    program = engine_modes.program_of(fleet.state.template(item.template).argv)
+    assert program.word(engine) is not None
+    searches = engine not in ("random", "heuristic", "maxn", "brs")
+    assert fleet.state.needs_of(item).gpus == (1 if gpus and searches else 0)
+
+
+@pytest.mark.parametrize(
+    ("template", "engine", "words"),
+    [
+        ("gpu-selfplay", "mcts", "plays random, heuristic and not mcts; 'engine-selfplay' does"),
+        ("gpu-selfplay", "nnue-guided", "'engine-selfplay' does"),
+        ("selfplay-runner", "mixed", "plays heuristic and not mixed; 'engine-selfplay' does"),
+        ("soak-selfplay", "gumbel_mcts", "'gumbel-selfplay'"),
+        ("gumbel-selfplay", "heuristic", "'soak-selfplay'"),
+        ("gpu-selfplay", "mtcs", "no engine is called 'mtcs'; known are mcts"),
+    ],
+)
+def test_an_engine_that_a_program_does_not_play_is_refused_with_the_template_that_does(
+    adopted, template, engine, words
+):
+    fleet, _ = adopted
+    _, problem = queued(fleet, template=template, params={"engine": engine}, inputs=(Input("model", "a" * 64),))
+    assert words in problem
+
+
+@pytest.mark.parametrize("at", ["stage", "later"])
+def test_a_config_whose_program_does_not_play_its_engine_is_refused(adopted, at):
+    fleet, _ = adopted
+    config = next(iter(fleet.state.configs().values()))
+    selfplay = config.selfplay
+    assert stage_problem(fleet.state, config) == ""
+    stage = replace(selfplay.stage, template="gpu-selfplay", params={"engine": "mcts" if at == "stage" else "random"})
+    selfplay = replace(selfplay, stage=stage, params_by_games={1000: {"engine": "mcts"}} if at == "later" else {})
+    why = stage_problem(fleet.state, replace(config, selfplay=selfplay))
+    assert why.startswith("selfplay: template 'gpu-selfplay': its program plays random, heuristic and not mcts; ")
+    named = replace(config.selfplay, stage=replace(stage, params={"engine_mode": "random"}))
+    told = stage_problem(fleet.state, replace(config, selfplay=named))
+    assert told == "selfplay: engine_mode is called engine by the template 'gpu-selfplay'"
+
+
+@pytest.mark.parametrize("engine", ["maxn", "brs", "mcts", "nn-descent", "nn-minimax", "nnue-guided"])
+def test_the_built_in_selfplay_refuses_what_it_does_not_play(fleet, engine):
+    for template in ("", "selfplay"):
+        _, problem = queued(fleet, template=template, params={"engine": engine})
+        assert f"and not {engine}" in problem
+        assert "engine-selfplay" in problem
+
+
+def test_the_words_of_a_script_itself_are_taken(adopted):
+    fleet, _ = adopted
+    for template, engine in (("soak-selfplay", "descent-only"), ("gpu-selfplay", "random-only")):
+        assert queued(fleet, template=template, params={"engine": engine})[1] == ""
+
+
+def test_evaluations_of_a_search_have_the_needs_of_their_stage():
+    fleet = Fleet(profile=Profile.FLEET)
+    evaluation = AddWork("x", "search", config=CONFIG, template="selfplay")
+    fleet.apply(
+        StartSearch("s", (Dimension("score_scale", "0.1", "1"),), evaluation, "games"),
+        BeginGeneration("s", 1, (("0.5",),), "{}"),
+    )
+    (command,) = (one for one in run_searches(fleet.state) if isinstance(one, AddWork))
+    assert command.needs == fleet.state.config(CONFIG).selfplay.stage.needs

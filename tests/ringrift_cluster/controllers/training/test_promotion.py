@@ -1,0 +1,315 @@
+"""Gauntlets and ratings when files are lost, tests end, and rows are forgotten."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ringrift_cluster.api.routes.gauntlets import to_command
+from ringrift_cluster.controllers.evaluation.ratings import rate_champions
+from ringrift_cluster.controllers.training.promotion import (
+    MAX_TESTS,
+    RETEST_AFTER_MS,
+    run_gauntlets,
+    untested_candidates,
+)
+from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS
+from ringrift_cluster.protocol.gauntlets import GauntletRun, Thoroughness
+from statemachine import settings as st
+from statemachine.commands.artifacts import AddHolder, DropHolder
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet
+from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.models import ModelStatus
+from statemachine.types import Evidence
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    given,
+    item,
+    node,
+    pairs,
+    participant,
+    setting,
+    template,
+    trained,
+)
+
+OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("candidate")
+
+
+def league() -> Cluster:
+    """A former champion on node a, the champion on b, a candidate on c."""
+    cluster = given(template(), game_config(), node("a"), node("b"), node("c"))
+    for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
+        cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder))
+    cluster.do(PromoteModel(CONFIG, OLD, "", Evidence("initial")))
+    cluster.do(PromoteModel(CONFIG, CHAMPION, OLD, Evidence("operator", note="by hand")))
+    return cluster
+
+
+def decided(cluster: Cluster) -> Cluster:
+    """Let the policy decide until it has nothing more to say."""
+    while commands := run_gauntlets(cluster.state):
+        cluster.do(*commands)
+    return cluster
+
+
+def waiting(cluster: Cluster) -> list[AddWork]:
+    return [row.spec for row in cluster.state.work.values() if row.spec.gauntlet and row.status == "pending"]
+
+
+def verdicts(cluster: Cluster) -> list[str]:
+    return [str(row.status) for row in cluster.state.gauntlets.values()]
+
+
+def test_a_candidate_that_nobody_can_deliver_any_more_is_given_up_and_holds_up_nobody() -> None:
+    cluster = decided(league())
+    assert len(waiting(cluster)) == 2
+    cluster.after(GIVE_UP_AFTER_MS - 2_000, beating=("a", "b"))
+    assert run_gauntlets(cluster.state) == [], "its node may come back"
+    cluster.after(2_000, beating=("a", "b"))
+    decided(cluster)
+    assert verdicts(cluster) == [GauntletStatus.ABANDONED]
+    assert cluster.state.models[CANDIDATE].status is ModelStatus.REJECTED
+    assert waiting(cluster) == []
+
+
+def test_the_test_of_a_champion_that_is_lost_waits_and_is_begun_anew_after_the_rollback() -> None:
+    cluster = decided(league()).after(GIVE_UP_AFTER_MS, beating=("a", "c"))
+    assert (run_gauntlets(cluster.state), rate_champions(cluster.state)) == ([], [])
+    cluster.do(RollbackModel(CONFIG, OLD, CHAMPION, "it is lost"))
+    decided(cluster)
+    assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
+    assert {i.digest for one in waiting(cluster) for i in one.inputs} == {CANDIDATE, OLD}
+
+
+def test_a_candidate_that_a_worker_without_a_node_has_is_tested() -> None:
+    cluster = league()
+    cluster.do(DropHolder(CANDIDATE, "c"), AddHolder(CANDIDATE, "worker"))
+    decided(cluster).after(GIVE_UP_AFTER_MS, beating=("a", "b"))
+    assert (verdicts(cluster), len(waiting(decided(cluster)))) == ([GauntletStatus.RUNNING], 2)
+
+
+def test_evaluations_that_wait_for_a_test_that_is_over_are_cancelled_but_not_those_that_somebody_added() -> None:
+    cluster = decided(league())
+    (test,) = cluster.state.gauntlets
+    cluster.do(item("mine", "evaluation", gauntlet=test))
+    cluster.do(ConcludeGauntlet(test, "abandoned", Evidence("gauntlet")))
+    cancelled = [command for command in run_gauntlets(cluster.state) if isinstance(command, CancelWork)]
+    assert [command.work for command in cancelled] == [f"{test}-0", f"{test}-1"]
+    assert cancelled[0].reason == "its test is over: abandoned"
+
+
+def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_games_again() -> None:
+    cluster = league()
+    cluster.do(setting("retention", st.Retention(work_ms=60_000)))
+    seeds: list[str] = []
+    for number in range(3):
+        decided(cluster)
+        first = waiting(cluster)[0]
+        seeds += [spec.params["seed"] for spec in waiting(cluster)]
+        cluster.do(claimed(f"c{number}", work_types=("evaluation",), limit=2))
+        for spec in [row.spec for row in cluster.state.work.values() if row.status == "claimed"]:
+            drawn = pairs(participant("candidate"), participant("champion"), draws=1)
+            cluster.do(completed(spec.work, match=drawn))
+        cluster.after(62_000, beating=("a", "b", "c"))
+        assert first.work not in cluster.state.work
+    assert len(set(seeds)) == len(seeds) == 6
+
+
+def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
+    cluster = league()
+    cluster.do(*rate_champions(cluster.state))
+    (name,) = (work for work in cluster.state.work if work.startswith("rating-"))
+    cluster.after(GIVE_UP_AFTER_MS, beating=("a", "c"))
+    assert [command.work for command in rate_champions(cluster.state) if isinstance(command, CancelWork)] == [name]
+    cluster.do(*rate_champions(cluster.state))
+    assert rate_champions(cluster.state) == []
+
+
+# --- tests that fail, at feature level 2 ------------------------------------------------------------
+
+
+def league_of(*candidates: str) -> Cluster:
+    """A champion and candidates, all of whose files node a has."""
+    quick = setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
+    cluster = given(RaiseFeatureLevel(2), quick, template(), game_config(), node("a"))
+    cluster.do(setting("controller/validation", st.Controller(enabled=False)))
+    for name in ("champion", *candidates):
+        cluster.do(*trained(name), AddHolder(digest_of(name), "a"))
+    cluster.do(PromoteModel(CONFIG, CHAMPION, "", Evidence("initial")))
+    return cluster
+
+
+def fail_all(cluster: Cluster, error: str = "no such option --bord") -> str:
+    """Let every evaluation fail until a test is abandoned; answers whose it was."""
+    running = next(row.spec for row in cluster.state.gauntlets.values() if row.status == "running")
+    while cluster.state.gauntlets[running.gauntlet].status == "running":
+        for spec in waiting(cluster):
+            while cluster.status(spec.work) == "pending":
+                name = f"c{cluster.index}"
+                cluster.after(2_000, beating=("a",)).do(claimed(name, work_types=("evaluation",)))
+                live = [row.work for row in cluster.state.work.values() if row.status == "claimed"]
+                cluster.do(*(failed(work, "user", error) for work in live))
+        cluster.do(*run_gauntlets(cluster.state))
+    return running.candidate
+
+
+def running(cluster: Cluster) -> list[str]:
+    return [row.spec.candidate for row in cluster.state.gauntlets.values() if row.status == "running"]
+
+
+def test_a_candidate_whose_test_failed_is_tested_again_behind_those_that_never_were() -> None:
+    first, second = digest_of("first"), digest_of("second")
+    cluster = decided(league_of("first", "second"))
+    assert fail_all(cluster) == first
+    failed_test = next(row for row in cluster.state.gauntlets.values() if row.status == "abandoned")
+    assert failed_test.evidence is not None
+    assert "4 of its evaluations failed, the last one gauntlet-" in failed_test.evidence.note
+    assert "no such option --bord" in failed_test.evidence.note
+    assert running(decided(cluster)) == [second]
+    assert untested_candidates(cluster.state, CONFIG) == [second], "it keeps no training waiting"
+    assert fail_all(cluster) == second
+    assert running(decided(cluster)) == []
+    cluster.after(RETEST_AFTER_MS, beating=("a",))
+    assert running(decided(cluster)) == [second], "the newest first"
+    fail_all(cluster)
+    assert sum(row.spec.gauntlet.startswith("gauntlet") for row in cluster.state.work.values()) == 4 + 4 + 2
+
+
+def test_a_test_that_always_fails_is_given_up_until_its_settings_change() -> None:
+    cluster = decided(league_of("candidate"))
+    times = []
+    for _ in range(MAX_TESTS):
+        fail_all(cluster)
+        begun = cluster.now_ms
+        for _ in range(20):
+            if running(decided(cluster)):
+                break
+            cluster.after(RETEST_AFTER_MS // 2, beating=("a",))
+        times.append(round((cluster.now_ms - begun) / RETEST_AFTER_MS))
+    assert times == [1, 2, 4, 8, 10], "it waited longer each time, and in the end for somebody"
+    assert running(cluster) == []
+    cluster.do(template(env={"MENDED": "1"}))
+    assert running(decided(cluster)) == [CANDIDATE]
+
+
+def test_a_candidate_whose_file_is_lost_is_not_tested_and_keeps_no_training_waiting() -> None:
+    cluster = league_of("candidate").after(GIVE_UP_AFTER_MS + 200_000)
+    cluster.do(DropHolder(CANDIDATE, "trainer"))
+    assert untested_candidates(cluster.state, CONFIG) == []
+    assert running(decided(cluster)) == []
+
+
+def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() -> None:
+    cluster = decided(league_of("candidate"))
+    spec = waiting(cluster)[0]
+    cluster.do(claimed("c", work_types=("evaluation",)))
+    cluster.do(completed(spec.work, match=pairs(participant("candidate"), participant("champion"), wins=10)))
+    cluster.after(1_000, beating=("a",)).do(template(name="another"))
+    assert running(decided(cluster)) == [CANDIDATE]
+    assert len(cluster.state.gauntlets) == 1, "another template counts nothing here"
+    cluster.do(template(summary="(?P<wins>[0-9]+) of (?P<games>[0-9]+)"))
+    decided(cluster)
+    assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
+    old, new = cluster.state.gauntlets.values()
+    assert f"template/{spec.template}, which counts its games, changed" in old.evidence.note
+    assert (new.spec.candidate, new.tally) == (CANDIDATE, ())
+    assert {one.gauntlet for one in waiting(cluster)} == {new.spec.gauntlet}
+
+
+def test_an_operators_test_against_another_model_is_played_and_decides_nothing() -> None:
+    cluster = league_of("old", "candidate")
+    by_hand = GauntletRun(config=CONFIG, mode=Thoroughness.QUICK, model=CANDIDATE, opponent=participant("old"))
+    cluster.do(to_command(cluster.state, by_hand, "by-hand"))
+    decided(cluster)
+    (spec,) = waiting(cluster)
+    assert (spec.params["groups"], spec.gauntlet) == ("10", "by-hand")
+    cluster.do(claimed("c", work_types=("evaluation",)))
+    cluster.do(completed(spec.work, match=pairs(participant("candidate"), participant("old"), losses=10)))
+    cluster.do(*run_gauntlets(cluster.state))
+    assert cluster.state.gauntlets["by-hand"].status is GauntletStatus.REJECTED
+    assert cluster.state.models[CANDIDATE].status is ModelStatus.CANDIDATE
+
+
+def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
+    cluster = league_of("old", "candidate")
+    by_hand = GauntletRun(config=CONFIG, model=CANDIDATE, opponent=participant("old"))
+    cluster.do(to_command(cluster.state, by_hand, "by-hand"), DropHolder(digest_of("old"), "trainer"))
+    cluster.do(DropHolder(digest_of("old"), "a"))
+    cluster.do(*run_gauntlets(cluster.state))
+    row = cluster.state.gauntlets["by-hand"]
+    assert (row.status, row.evidence.note if row.evidence else "") == (
+        "abandoned",
+        "no node has the file of its opponent any more",
+    )
+    assert cluster.state.models[CANDIDATE].failed_tests is UNSET
+
+
+@pytest.mark.parametrize(("mode", "games"), [("quick", 20), ("standard", 50), ("thorough", 100)])
+def test_each_mode_of_a_gauntlet_plays_its_own_number_of_games(mode: str, games: int) -> None:
+    cluster = league_of("candidate")
+    cluster.do(to_command(cluster.state, GauntletRun(config=CONFIG, mode=Thoroughness(mode)), "by-hand"))
+    while cluster.state.gauntlets["by-hand"].status == "running":
+        cluster.do(*run_gauntlets(cluster.state))
+        for spec in waiting(cluster):
+            cluster.do(claimed(spec.work, work_types=("evaluation",)))
+            won = pairs(participant("candidate"), participant("champion"), wins=int(spec.params["groups"]))
+            cluster.do(completed(spec.work, match=won))
+    row = cluster.state.gauntlets["by-hand"]
+    assert (row.status, sum(t.games for t in row.tally)) == ("accepted", games)
+    # The gate asks for 100 games, so only the longest of the three promotes.
+    assert cluster.state.models[CANDIDATE].status == ("champion" if games >= 100 else "candidate")
+
+
+def test_an_undecided_candidate_makes_way_and_is_tested_further_with_what_it_has_played() -> None:
+    cluster = league_of("first", "second")
+    key = f"config/{CONFIG}"
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
+
+    def play(**share: int) -> None:
+        """Play the running test to its end; of 25 pairs each, so many."""
+        while active := running(decided(cluster)):
+            for spec in waiting(cluster):
+                us = f"{active[0]}@policy-only"
+                cluster.do(claimed(spec.work, work_types=("evaluation",)))
+                cluster.do(completed(spec.work, match=pairs(us, participant("champion"), **share)))
+            reading = [row for row in cluster.state.gauntlets.values() if row.spec.candidate == active[0]][-1]
+            if sum(t.games for t in reading.tally) % 100 == 0:
+                cluster.do(*run_gauntlets(cluster.state))
+                return
+
+    first, second = digest_of("first"), digest_of("second")
+    play(wins=14, losses=11)
+    assert (running(decided(cluster)), verdicts(cluster)) == ([second], ["inconclusive", "running"])
+    play(losses=25)
+    assert (running(decided(cluster)), verdicts(cluster)) == ([first], ["running", "rejected"])
+    row = next(iter(cluster.state.gauntlets.values()))
+    assert (sum(t.games for t in row.tally), row.spec.cap_games) == (100, 200)
+    play(wins=20, losses=5)
+    assert cluster.state.models[first].status is ModelStatus.CHAMPION
+
+
+def test_an_undecided_test_does_not_go_on_with_games_that_another_template_counted() -> None:
+    cluster = league_of("candidate")
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(f"config/{CONFIG}", replace(config, gate=replace(config.gate, floor_games=20, cap_games=20))))
+    (spec, *_) = waiting(decided(cluster))
+    cluster.do(claimed("c", work_types=("evaluation",)))
+    drawn = pairs(participant("candidate"), participant("champion"), wins=5, losses=5)
+    cluster.do(completed(spec.work, match=drawn))
+    cluster.do(*run_gauntlets(cluster.state))
+    assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE]
+    cluster.after(1_000, beating=("a",)).do(template(env={"MENDED": "1"}))
+    decided(cluster)
+    assert verdicts(cluster) == [GauntletStatus.INCONCLUSIVE, GauntletStatus.RUNNING]

@@ -1,0 +1,177 @@
+"""Population: which selfplay is made, with which model, and that no config is left without."""
+
+from __future__ import annotations
+
+from math import inf
+
+import pytest
+from msgspec import structs
+
+from ringrift_cluster.controllers.training.selfplay import divide, queue_selfplay
+from ringrift_cluster.scheduler.placement import place_work
+from statemachine.alarms.failing import PAUSE_MS
+from statemachine.commands.artifacts import AddHolder, DropHolder
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel, RollbackModel
+from statemachine.commands.work import AddWork, CancelWork, PlaceWork
+from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.matches.elo import target_reached
+from statemachine.schema.models import ModelStatus
+from statemachine.types import Evidence, Input
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    games_file,
+    given,
+    item,
+    node,
+    pairs,
+    setting,
+    template,
+    trained,
+)
+
+OLD, NEW = digest_of("old"), digest_of("new")
+BY_HAND = Evidence("operator", note="by hand")
+
+
+def promoted() -> Cluster:
+    """Its champion is `new`, its former one `old`; node a holds the one, node b the other."""
+    cluster = given(template(), game_config(), node("a"), node("b"), *trained("old"), *trained("new"))
+    for digest, holder in ((OLD, "a"), (NEW, "b")):
+        cluster.do(DropHolder(digest, "trainer"), AddHolder(digest, holder))
+    cluster.do(PromoteModel(CONFIG, OLD, "", Evidence("initial")), PromoteModel(CONFIG, NEW, OLD, BY_HAND))
+    return cluster
+
+
+@pytest.mark.parametrize(("target", "wins", "queued"), [(600, 9, False), (0, 9, True), (600, 5, True)])
+def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(target, wins, queued):
+    cluster = promoted()
+    cluster.do(*(node(name, incarnation=2, feature_level=3) for name in "ab"), RaiseFeatureLevel(3))
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(f"config/{CONFIG}", structs.replace(config, target_elo=target)))
+    assert bool(queue_selfplay(cluster.state))
+    games = pairs(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
+    cluster.do(RecordMatch("m", CONFIG, games))
+    assert bool(queue_selfplay(cluster.state)) is queued
+    assert ("`target_elo` is 600" in target_reached(cluster.state, CONFIG)) is not queued
+    assert [*queue_selfplay(cluster.restored().state)] == [*queue_selfplay(cluster.state)]
+
+
+def models_of_the_stock(cluster: Cluster) -> list[str]:
+    """After a look of the policy: the models that its items wait with."""
+    for command in queue_selfplay(cluster.state):
+        cluster.do(command)
+    group = cluster.state.index.group("selfplay", CONFIG)
+    assert group is not None
+    return [cluster.state.work[name].spec.inputs[0].digest for _, _, name in group.queue]
+
+
+def test_after_a_rollback_from_a_champion_that_is_lost_selfplay_goes_on() -> None:
+    cluster = promoted()
+    assert models_of_the_stock(cluster) == [NEW, NEW]
+    cluster.after(200_000, beating=("a",))
+    assert place_work(cluster.state) == [], "nobody can deliver the champion"
+    cluster.do(RollbackModel(CONFIG, OLD, NEW, "it is lost"))
+    assert models_of_the_stock(cluster) == [OLD, OLD]
+    assert all(isinstance(command, PlaceWork) for command in place_work(cluster.state))
+    assert len(place_work(cluster.state)) == 2
+
+
+def test_items_of_a_former_champion_that_can_be_had_and_those_of_others_stay() -> None:
+    cluster = promoted()
+    assert models_of_the_stock(cluster) == [NEW, NEW]
+    cluster.do(item("mine", inputs=(Input("model", NEW),)), RollbackModel(CONFIG, OLD, NEW, "it loses to random"))
+    assert queue_selfplay(cluster.state) == []
+    cluster.after(200_000, beating=("a",))
+    assert [command.work for command in queue_selfplay(cluster.state) if isinstance(command, CancelWork)] == [
+        work for work in cluster.state.work if work.startswith(f"selfplay-{CONFIG}-")
+    ]
+
+
+def test_items_of_others_that_wait_for_ever_are_no_stock() -> None:
+    cluster = promoted()
+    cluster.do(*(item(f"theirs{n}", depends_on=("never",)) for n in range(5)))
+    assert len(queue_selfplay(cluster.state)) == 2
+    cluster.do(item("runs"), claimed("c", "a"))
+    assert len(queue_selfplay(cluster.state)) == 1
+
+
+def test_jobs_on_a_node_that_fell_silent_are_no_stock() -> None:
+    cluster = promoted()
+    cluster.do(*queue_selfplay(cluster.state))
+    cluster.do(claimed("c1", "b", work_types=("selfplay",)), claimed("c2", "b", work_types=("selfplay",)))
+    assert queue_selfplay(cluster.state) == []
+    cluster.after(60_000, beating=("a",))
+    assert queue_selfplay(cluster.state) == [], "it may come back with its jobs"
+    cluster.after(32_000, beating=("a",))
+    assert cluster.state.index.live("selfplay", CONFIG) == 2
+    assert len(queue_selfplay(cluster.state)) == 2
+
+
+def test_a_config_whose_first_model_was_rejected_gets_another_one() -> None:
+    cluster = given(template(), game_config())
+    (first,) = queue_selfplay(cluster.state)
+    cluster.do(*trained("m", work_type="initial"))
+    assert queue_selfplay(cluster.state) == [], "its first model waits for promotion"
+    cluster.do(StartGauntlet("g", CONFIG, digest_of("m"), "random"))
+    cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
+    assert cluster.state.models[digest_of("m")].status is ModelStatus.REJECTED
+    (command,) = queue_selfplay(cluster.state)
+    assert isinstance(first, AddWork)
+    assert isinstance(command, AddWork)
+    assert (command.work_type, command.config) == ("initial", CONFIG)
+    assert command.params["seed"] != first.params["seed"], "the same weights would stay rejected"
+
+
+def test_selfplay_goes_on_when_all_games_that_waited_for_a_training_are_lost() -> None:
+    cluster = promoted()
+    stage = Stage(template="run")
+    selfplay, training = Selfplay(stage, ahead_games=1_000), Training(stage, games_between=1_000)
+    bounded = GameConfig(initial=stage, selfplay=selfplay, training=training, gate=Gate(stage))
+    cluster.do(setting(f"config/{CONFIG}", bounded), item("w"), claimed("c", "a"))
+    cluster.do(completed("w", 1_000, outputs=(games_file("g", 1_000),)))
+    assert queue_selfplay(cluster.state) == [], "a training is to use them first"
+    cluster.after(200_000, beating=("b",))
+    assert len(queue_selfplay(cluster.state)) == 2
+
+
+def test_a_config_whose_items_always_fail_gets_one_at_a_time_after_a_pause() -> None:
+    cluster = promoted().after(60_000, beating=("a", "b"))
+    while (commands := queue_selfplay(cluster.state)) and len(cluster.state.work) < 20:
+        for command in commands:
+            assert isinstance(command, AddWork)
+            cluster.do(structs.replace(command, max_attempts=1), claimed(command.work), failed(command.work))
+    assert len(cluster.state.index.failed["selfplay", CONFIG]) == 4, "two and two, since each time two are in stock"
+    cluster.after(PAUSE_MS, beating=("a", "b"))
+    (command,) = queue_selfplay(cluster.state)
+    cluster.do(command)
+    assert queue_selfplay(cluster.state) == [], "one shows whether it works again"
+
+
+@pytest.mark.parametrize(
+    ("total", "shares", "most", "given"),
+    [
+        (0, (), (), ()),
+        (6, (10,), (inf,), (6,)),
+        (12, (3, 1), (inf, inf), (9, 3)),
+        (20, (1000, 84, 84), (inf, inf, inf), (17, 1, 1)),
+        (2, (10, 10, 10), (inf, inf, inf), (1, 1, 1)),
+        (12, (10, 10, 10), (2, inf, inf), (2, 5, 5)),
+        (12, (10, 10, 10), (0, inf, 3), (0, 9, 3)),
+        (12, (10, 10), (1, 2), (1, 2)),
+    ],
+)
+def test_items_are_divided_by_share_and_what_one_cannot_use_goes_to_the_others(
+    total: int, shares: tuple[int, ...], most: tuple[float, ...], given: tuple[int, ...]
+) -> None:
+    names = "abc"
+    divided = divide(total, dict(zip(names, shares, strict=False)), dict(zip(names, most, strict=False)))
+    assert tuple(divided[name] for name in sorted(divided)) == given

@@ -1,0 +1,314 @@
+"""Training: on what, from what, and that none waits for ever."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.training.selfplay import queue_selfplay
+from ringrift_cluster.controllers.training.train import queue_training, schedule
+from ringrift_cluster.controllers.training.window import window_games
+from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS, RETRY_AFTER_MS, STRANDED
+from ringrift_cluster.diagnostics.pipeline import idle_stage
+from statemachine.commands import Command, command_problem, encode_command
+from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
+from statemachine.commands.work import AddWork, AddWork2, CancelWork
+from statemachine.game_configs import Stage, Step, Training
+from statemachine.schema.artifacts import STORE
+from statemachine.schema.figures import Totals
+from statemachine.types import Evidence
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    games_file,
+    given,
+    item,
+    node,
+    pairs,
+    participant,
+    setting,
+    started,
+    template,
+    trained,
+)
+
+GAMES = 600
+
+
+def moved(name: str, to: str) -> list[Command]:
+    """A file that somebody else has made is on this holder alone."""
+    return [DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), to)]
+
+
+def played(*shards: tuple[str, str], level: int = 2) -> Cluster:
+    """A champion `m` on node a, and files of 600 games each with the node that made and holds them."""
+    cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"), node("b"))
+    cluster.do(*trained("m"), *moved("m", "a"))
+    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    for name, holder in shards:
+        games = completed(name, GAMES, outputs=(games_file(name, GAMES),))
+        cluster.do(item(name), claimed(f"claim-{name}", holder, work_types=("selfplay",)), games)
+    return cluster
+
+
+def wanted(cluster: Cluster) -> AddWork:
+    (command,) = queue_training(cluster.state)
+    assert isinstance(command, AddWork)
+    return command
+
+
+def inputs(command: AddWork) -> tuple[list[str], str]:
+    """The files it reads, and the model it goes on from."""
+    files = [i.digest for i in command.inputs if i.name != "init"]
+    return files, next((i.digest for i in command.inputs if i.name == "init"), "")
+
+
+def test_older_games_take_the_place_of_those_that_are_lost() -> None:
+    cluster = played(*((f"g{n}", "a") for n in range(9)), *((f"lost{n}", "b") for n in range(4)))
+    cluster.after(200_000, beating=("a",))
+    files, _ = inputs(wanted(cluster))
+    assert files == [digest_of(f"g{n}") for n in range(9)], "the window is as full as it can be"
+
+
+def test_a_training_goes_on_from_the_newest_model_that_can_be_had_and_never_from_nought() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    cluster.do(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "b"))
+    cluster.do(PromoteModel(CONFIG, digest_of("later"), digest_of("m"), Evidence("operator", note="by hand")))
+    assert inputs(wanted(cluster))[1] == digest_of("later")
+    cluster.after(200_000, beating=("a",))
+    assert inputs(wanted(cluster))[1] == digest_of("m")
+    cluster.do(DropHolder(digest_of("m"), "a"))
+    assert queue_training(cluster.state) == []
+
+
+def test_where_games_come_before_the_first_model_training_waits_for_it() -> None:
+    cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
+    cluster.do(item("g"), claimed("c", "a", work_types=("selfplay",)))
+    cluster.do(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
+    assert queue_training(cluster.state) == []
+    assert idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training") == "waits for the first model"
+    cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
+    cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    assert inputs(wanted(cluster))[1] == digest_of("m")
+
+
+def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_not_from_a_weaker_one() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9))))
+    for name in ("better", "worse", "unfit"):
+        cluster.do(RegisterArtifact(digest_of(name), 1_000, "model", CONFIG, "a"))
+
+    def met(name: str, wins: int, losses: int) -> None:
+        cluster.do(RecordMatch(name, CONFIG, pairs(participant(name), participant("m"), wins, losses)))
+
+    cluster.do(RefuseModel(CONFIG, digest_of("unfit"), "it cannot play"))
+    assert inputs(wanted(cluster))[1] == digest_of("worse"), "it has not played"
+    met("worse", 40, 60)
+    met("better", 53, 47)
+    assert inputs(wanted(cluster))[1] == digest_of("better")
+    promoted = Evidence("operator", note="by hand")
+    cluster.do(PromoteModel(CONFIG, digest_of("worse"), digest_of("m"), promoted))
+    assert inputs(wanted(cluster))[1] == digest_of("worse")
+    cluster.do(RollbackModel(CONFIG, digest_of("m"), digest_of("worse"), "it was weaker after all"))
+    assert inputs(wanted(cluster))[1] == digest_of("better")
+
+
+def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> None:
+    """It may be no model; whether its program is at fault is not known yet."""
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    cluster.do(setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9))))
+    cluster.do(RegisterArtifact(digest_of("later"), 1_000, "model", CONFIG, "a"))
+    match = f"validation-{CONFIG}-{digest_of('later')[:16]}"
+    cluster.do(item(match, "evaluation", max_attempts=1), bound(match, "a"), started(match))
+    assert inputs(wanted(cluster))[1] == digest_of("later")
+    cluster.do(failed(match))
+    assert inputs(wanted(cluster))[1] == digest_of("m")
+
+
+def test_files_that_only_an_object_store_has_are_trained_on() -> None:
+    store = f"{STORE}s3"
+    cluster = played(("g0", "b"), ("g1", "b"))
+    cluster.do(*(AddHolder(digest_of(name), store) for name in ("g0", "g1", "m")), DropHolder(digest_of("m"), "a"))
+    cluster.do(node("gate", labels=(store,)))
+    cluster.after(200_000, beating=("gate",))
+    assert inputs(wanted(cluster)) == ([digest_of("g0"), digest_of("g1")], digest_of("m"))
+
+
+def test_a_training_whose_files_are_gone_makes_room_for_one_with_others() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"), ("lost", "b"))
+    cluster.do(waiting := wanted(cluster))
+    cluster.after(GIVE_UP_AFTER_MS - 2_000, beating=("a",))
+    assert queue_training(cluster.state) == [], "the node may come back"
+    cluster.after(2_000, beating=("a",))
+    (command,) = queue_training(cluster.state)
+    assert isinstance(command, CancelWork)
+    assert command.work == waiting.work
+    cluster.do(command)
+    assert inputs(wanted(cluster))[0] == [digest_of("g0"), digest_of("g1")]
+
+
+def test_a_stage_without_files_says_for_as_long_as_they_are_gone_why_nothing_is_queued() -> None:
+    cluster = played(("g0", "b"), ("g1", "b"))
+    cluster.do(wanted(cluster))
+    cluster.after(GIVE_UP_AFTER_MS, beating=("a",))
+    cluster.do(*queue_training(cluster.state))
+    for _ in range(2):
+        assert queue_training(cluster.state) == []
+        assert STRANDED in idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training")
+        cluster.after(2 * RETRY_AFTER_MS, beating=("a",))
+
+
+def test_what_an_object_store_has_and_what_others_added_is_not_given_up() -> None:
+    store = f"{STORE}s3"
+    cluster = played(("g0", "a"), ("g1", "b"))
+    cluster.do(AddHolder(digest_of("g1"), store), node("gate", labels=(store,)))
+    cluster.do(wanted(cluster))
+    cluster.after(GIVE_UP_AFTER_MS, beating=("a",))
+    assert queue_training(cluster.state) == []
+    mine = played(("g0", "a"), ("g1", "b"))
+    theirs = wanted(mine)
+    mine.do(item("mine", "training", inputs=theirs.inputs, unique=theirs.unique))
+    mine.after(GIVE_UP_AFTER_MS, beating=("a",))
+    assert queue_training(mine.state) == []
+
+
+def test_a_file_whose_holder_was_forgotten_is_given_up_at_once() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    cluster.do(wanted(cluster), DropHolder(digest_of("g1"), "a"))
+    (command,) = queue_training(cluster.state)
+    assert isinstance(command, CancelWork)
+
+
+def test_the_steps_before_a_training_are_queued_with_it_and_each_takes_what_the_one_before_made() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    steps = (Step("export", config.initial), Step("filter", config.initial))
+    cluster.do(setting(f"config/{CONFIG}", replace(config, steps=steps)))
+    export, filtering, training = queue_training(cluster.state)
+    assert isinstance(export, AddWork)
+    assert [i.name for i in export.inputs] == ["games-0000.npz", "games-0001.npz"]
+    assert isinstance(training, AddWork2)
+    assert [i.name for i in training.inputs] == ["init"]
+    cluster.do(export, filtering, training)
+    assert queue_training(cluster.state) == []
+    for name in (export.work, f"{training.work}-filter"):
+        work_type = cluster.state.work[name].spec.work_type
+        made = games_file(work_type, 1)
+        cluster.do(claimed(f"c-{name}", "a", work_types=(work_type,)), completed(name, outputs=(made,)))
+    data = {i.name: i.digest for i in cluster.state.work[training.work].spec.inputs}
+    assert data == {"init": digest_of("m"), "data": digest_of("filter")}
+
+
+def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    stage = replace(config.initial, max_attempts=1)
+    cluster.do(setting(f"config/{CONFIG}", replace(config, steps=(Step("export", stage), Step("pack", stage)))))
+    export, pack, training = queue_training(cluster.state)
+    assert isinstance(export, AddWork)
+    assert isinstance(training, AddWork)
+    assert isinstance(pack, AddWork)
+    cluster.do(
+        export, pack, training, bound(export.work, "a"), started(export.work), failed(export.work, error="no games")
+    )
+    commands = queue_training(cluster.state)
+    assert [command.work for command in commands if isinstance(command, CancelWork)] == [training.work, pack.work]
+    command = commands[0]
+    assert isinstance(command, CancelWork)
+    assert (command.work, command.reason) == (
+        training.work,
+        f"{export.work} is failed: all 1 attempts failed; the last one said: no games",
+    )
+    cluster.do(*commands)
+    assert queue_training(cluster.state) == [], "there is time to repair it"
+
+
+def test_a_model_that_lost_to_an_earlier_champion_is_not_built_on() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    cluster.do(*trained("late"), *moved("late", "a"), *trained("lost"), *moved("lost", "a"))
+    cluster.do(StartGauntlet("g", CONFIG, digest_of("lost"), participant("m")))
+    cluster.do(item("g-0", "evaluation", gauntlet="g"), claimed("g-0", work_types=("evaluation",)))
+    cluster.do(completed("g-0", match=pairs(participant("lost"), participant("m"), losses=150)))
+    cluster.do(ConcludeGauntlet("g", "rejected", Evidence("gauntlet", "g", 300, 150, -3_000, -2_944, 2_944)))
+    cluster.do(PromoteModel(CONFIG, digest_of("late"), digest_of("m"), Evidence("operator", note="good")))
+    cluster.do(item("more"), claimed("more", "a", work_types=("selfplay",)), completed("more", 2 * GAMES))
+    assert inputs(wanted(cluster))[1] == digest_of("late")
+
+
+def test_the_window_grows_with_the_games_played_and_more_slowly_the_more_there_are() -> None:
+    fixed = Training(Stage("run"), window_games=1_000)
+    assert window_games(fixed, 100) == window_games(fixed, 10**6) == 1_000
+    growing = replace(fixed, window_growth_percent=40)
+    assert [window_games(growing, games) for games in (500, 1_000, 1_100)] == [1_000, 1_000, 1_039]
+    # KataGo's formula with c = 1,000, a = 0.65, b = 0.4.
+    assert window_games(growing, 100_000) == int(1_000 * (1 + 0.4 * (100**0.65 - 1) / 0.65))
+
+
+def test_steps_follow_the_new_games_and_what_overflows_is_not_caught_up_on() -> None:
+    rules = Training(Stage("run"), games_between=200, steps_per_thousand_games=500)
+    assert schedule(rules, Totals(CONFIG, games=1_000, games_at_training=800)) == {"steps": "100"}
+    assert schedule(rules, Totals(CONFIG, games=1_100, games_at_training=800)) == {"steps": "150"}
+    assert schedule(rules, Totals(CONFIG, games=90_000, games_at_training=800)) == {"steps": "400"}
+    assert schedule(replace(rules, steps_per_thousand_games=0), Totals(CONFIG, games=1_000)) == {}
+
+
+def test_parameters_hold_from_their_number_of_games_until_others_follow() -> None:
+    rates = {10_000: {"learning_rate": "0.001"}, 500: {"learning_rate": "0.003", "batch_size": "64"}}
+    rules = Training(Stage("run"), params_by_games=rates)
+    found = [schedule(rules, Totals(CONFIG, games=games)) for games in (499, 500, 9_999, 10_000)]
+    assert found == [{}, rates[500], rates[500], {"learning_rate": "0.001", "batch_size": "64"}]
+
+
+def test_selfplay_takes_the_parameters_of_its_number_of_games() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    games = cluster.state.totals[CONFIG].games
+    later = {0: {"score_scale": "0.2"}, games: {"score_scale": "0.7"}, games + 1: {"score_scale": "1.0"}}
+    selfplay = replace(config.selfplay, stock=1, params_by_games=later)
+    cluster.do(setting(f"config/{CONFIG}", replace(config, selfplay=selfplay)))
+    item = next(c for c in queue_selfplay(cluster.state) if isinstance(c, AddWork))
+    assert item.params["score_scale"] == "0.7"
+
+
+def test_the_schedule_takes_the_place_of_the_stages_parameters() -> None:
+    cluster = played(("g0", "a"), ("g1", "a"))
+    config = cluster.state.configs()[CONFIG]
+    stage = replace(config.training.stage, params={"steps": "7", "learning_rate": "0.1", "batch_size": "64"})
+    training = replace(
+        config.training, stage=stage, steps_per_thousand_games=100, params_by_games={0: {"learning_rate": "0.002"}}
+    )
+    cluster.do(setting(f"config/{CONFIG}", replace(config, training=training)))
+    params = wanted(cluster).params
+    assert (params["steps"], params["learning_rate"], params["batch_size"]) == ("120", "0.002", "64")
+
+
+@pytest.mark.parametrize("steps", [(), (Step("export", Stage("run")),)])
+@pytest.mark.parametrize(("level", "files"), [(3, 1_000), (4, 5_000)])
+def test_a_training_reads_the_newest_files_and_from_level_4_its_whole_window(
+    level: int, files: int, steps: tuple[Step, ...]
+) -> None:
+    cluster = played(level=level)
+    config = replace(cluster.state.configs()[CONFIG], steps=steps)
+    cluster.do(setting(f"config/{CONFIG}", config))
+    digests = [digest_of(f"g{n}") for n in range(5_200)]
+    cluster.apply(*(AddGames(digest, 9, CONFIG, "a", 1) for digest in digests))
+    commands = queue_training(cluster.state)
+    assert not any(command_problem(encode_command(command)) for command in commands)
+    cluster.do(*commands)
+    reads = cluster.state.work[commands[0].work].reads
+    assert [digest for digest in reads if digest != digest_of("m")] == digests[-files:]
+    assert queue_training(cluster.state) == []
+    cluster.do(DropHolder(digests[-files], "a"))
+    assert {type(command) for command in queue_training(cluster.state)} == {CancelWork}

@@ -1,0 +1,221 @@
+"""New models play a short match before their test: what cannot play is refused at once, whatever made it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.api.routes.pipeline import pipeline
+from ringrift_cluster.controllers.training.validation import validate_models
+from ringrift_cluster.controllers.work_items import STRANDED
+from ringrift_cluster.diagnostics.why import Reasons
+from statemachine import queries, setting_texts
+from statemachine.alarms.current import alarms
+from statemachine.commands.artifacts import DropHolder, RegisterArtifact
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import FailJob, ReportJob
+from statemachine.commands.work import AddWork, CancelWork
+from statemachine.program_templates import Template
+from statemachine.schema.jobs import Job
+from statemachine.schema.models import Model, ModelStatus
+from tests.support.fleet import Fleet
+from tests.support.state_machine import digest_of
+
+KEY = "connect4_2p"
+NOISE = digest_of("noise")
+
+
+def learning(**options: object) -> Fleet:
+    """A cluster whose configs have had their first promotions."""
+    fleet = Fleet(**options)  # type: ignore[arg-type]
+    while min((t.promotions for t in fleet.state.totals.values()), default=0) < 1 or len(fleet.state.totals) < 3:
+        fleet.turn()
+    return fleet
+
+
+def finish(fleet: Fleet, job: Job) -> None:
+    """Complete a job, unless it has to read the noise."""
+    if any(i.digest == NOISE for i in fleet.state.work[job.work].spec.inputs):
+        error = "The model a is not a model file."
+        fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", error, 1))
+    else:
+        fleet.finish(job)
+
+
+def until_judged(fleet: Fleet, turns: int = 60) -> ModelStatus:
+    for _ in range(turns):
+        fleet.decide()
+        for job in fleet.live():
+            finish(fleet, job)
+        fleet.beat()
+        if fleet.state.models[NOISE].status is not ModelStatus.CANDIDATE:
+            break
+    return fleet.state.models[NOISE].status
+
+
+def test_a_file_that_is_no_model_is_refused_within_seconds_and_holds_up_nobody() -> None:
+    fleet = learning()
+    fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
+    began = fleet.state.now_ms
+    assert until_judged(fleet) is ModelStatus.REJECTED
+    assert fleet.state.now_ms - began < 30_000
+    row = fleet.state.models[NOISE]
+    assert row.evidence is not None
+    assert "The model a is not a model file." in row.evidence.note
+    assert not any(test.spec.candidate == NOISE for test in fleet.state.gauntlets.values())
+    assert fleet.refused == []
+
+
+def test_a_model_is_not_blamed_for_a_template_with_which_nothing_has_played_yet() -> None:
+    fleet = learning()
+    template = fleet.state.template("evaluation")
+    assert template is not None
+    broken = Template(argv=(*template.argv, "--bord"))
+    fleet.apply(ChangeSetting("template/evaluation", setting_texts.encode(broken)))
+    failed: list[str] = []
+    while not failed:
+        fleet.decide()
+        for job in fleet.live():
+            if job.work_type == "evaluation":
+                fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", "--bord?", 2))
+            else:
+                fleet.finish(job)
+        fleet.beat()
+        rows = [row for row in fleet.state.work.values() if row.work.startswith("validation-")]
+        failed = [row.spec.inputs[0].digest for row in rows if row.status == "failed"]
+    for _ in range(20):
+        fleet.decide()
+    assert {fleet.state.models[digest].status for digest in failed} == {ModelStatus.CANDIDATE}
+
+
+def test_a_program_that_does_not_know_the_baseline_still_has_its_models_tested() -> None:
+    fleet = Fleet()
+    for _ in range(400):
+        fleet.decide()
+        for job in fleet.live():
+            if "random" in fleet.state.work[job.work].spec.params.values():
+                said = FailJob(job.job, job.fence, "user", "no player is called random", 2)
+                fleet.apply(ReportJob(job.job, job.fence, "running"), said)
+            else:
+                fleet.finish(job)
+        fleet.beat()
+        if fleet.state.totals[KEY].promotions >= 2:
+            break
+    assert fleet.state.totals[KEY].promotions >= 2
+
+
+def test_a_validation_whose_model_is_lost_does_not_wait_for_ever() -> None:
+    fleet = learning()
+    fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
+    (match,) = (
+        one for one in validate_models(fleet.state) if isinstance(one, AddWork) and one.inputs[0].digest == NOISE
+    )
+    fleet.apply(match, DropHolder(NOISE, "node-0"))
+    assert CancelWork(match.work, STRANDED) in validate_models(fleet.state)
+    for _ in range(5):
+        fleet.turn()
+    assert fleet.state.work[match.work].status == "cancelled"
+    assert fleet.refused == []
+
+
+def test_noise_in_an_empty_config_does_not_become_its_first_champion() -> None:
+    fleet = Fleet()
+    fleet.apply(RegisterArtifact(NOISE, 50_000, "model", KEY, "node-0"))
+    assert until_judged(fleet) is ModelStatus.REJECTED
+    for _ in range(10):
+        fleet.turn()
+    assert queries.champion(fleet.state, KEY) not in ("", NOISE)
+
+
+def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it() -> None:
+    lost = 0
+
+    def score(work: str) -> int:
+        return 1 if work.startswith(f"validation-{KEY}") and lost else 4 if "random" in work else 3
+
+    fleet = learning(score=score)
+    for _ in range(20):
+        fleet.turn()
+    lost = 1
+    refused = None
+    while refused is None:
+        fleet.turn()
+        rejected = (m for m in fleet.state.models.values() if m.evidence and m.evidence.kind == "validation")
+        refused = next(rejected, None)
+    assert refused.evidence is not None
+    assert refused.config == KEY
+    assert refused.evidence.note.startswith("it took 10 points in 40 games against random, the champion ")
+
+
+def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: Collection[str] = (), most: int) -> None:
+    """Let the cluster work, until something holds; the programs of some work types always fail."""
+    for _ in range(most):
+        if until is not None and until():
+            return
+        fleet.decide()
+        for job in fleet.live():
+            if job.work_type in failing:
+                said = FailJob(job.job, job.fence, "user", "cannot open engine.so", 2)
+                fleet.apply(ReportJob(job.job, job.fence, "running"), said)
+            else:
+                fleet.finish(job)
+        fleet.beat()
+    assert until is None, "it did not happen"
+
+
+def failed_tests(fleet: Fleet) -> str:
+    return next((alarm.sentence for alarm in alarms(fleet.state) if alarm.kind == "failed_tests"), "")
+
+
+def refused(fleet: Fleet) -> list[Model]:
+    """Models that were rejected before any test."""
+    return [m for m in fleet.state.models.values() if m.evidence is not None and m.evidence.kind == "validation"]
+
+
+@pytest.mark.parametrize("failing", [("evaluation",), ("evaluation", "initial")])
+@pytest.mark.parametrize("mended", ["the template", "the machine"])
+def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then_go_on(
+    failing: tuple[str, ...], mended: str
+) -> None:
+    fleet = Fleet()
+    for key, config in fleet.state.configs().items():
+        if key != KEY:
+            fleet.apply(ChangeSetting(f"config/{key}", setting_texts.encode(replace(config, enabled=False))))
+    given = [digest_of("one"), digest_of("two")]
+    fleet.apply(*(RegisterArtifact(digest, 50_000, "model", KEY, "node-0") for digest in given))
+    for _ in range(5):
+        turns(fleet, failing=failing, most=20)
+        fleet.beat(step_ms=600_000)
+    assert f"of {KEY}" in failed_tests(fleet)
+    assert "cannot open engine.so" in failed_tests(fleet)
+    assert {fleet.state.models[digest].status for digest in given} == {ModelStatus.CANDIDATE}
+    stages = {
+        view.stage: view.state
+        for view in pipeline(fleet.state, KEY, fleet.state.configs()[KEY], Reasons(fleet.state)).stages
+    }
+    assert "cannot open engine.so" in stages["evaluation"]
+    assert bool(queries.champion(fleet.state, KEY)) is ("initial" not in failing)
+    if mended == "the template":
+        template = fleet.state.template("evaluation")
+        assert template is not None
+        fleet.apply(ChangeSetting("template/evaluation", setting_texts.encode(replace(template, argv=("sound",)))))
+        if "initial" in failing:
+            turns(fleet, lambda: queries.champion(fleet.state, KEY) == given[0], most=20)
+    else:
+        fleet.beat(step_ms=4_800_000)
+    judged = lambda: all(fleet.state.models[digest].status is not ModelStatus.CANDIDATE for digest in given)  # noqa: E731
+    turns(fleet, judged, most=600)
+    assert (refused(fleet), failed_tests(fleet), fleet.refused) == ([], "", [])
+
+
+def test_a_program_that_breaks_while_its_template_stays_the_same_rejects_no_model() -> None:
+    fleet = learning()
+    known = set(fleet.state.models)
+    turns(fleet, lambda: failed_tests(fleet), failing=("evaluation",), most=400)
+    new = [digest for digest in fleet.state.models if digest not in known]
+    assert new
+    assert {fleet.state.models[digest].status for digest in new} == {ModelStatus.CANDIDATE}
+    turns(fleet, lambda: any(fleet.state.models[d].status is not ModelStatus.CANDIDATE for d in new), most=600)
+    assert refused(fleet) == []

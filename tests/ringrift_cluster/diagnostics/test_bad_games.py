@@ -1,0 +1,67 @@
+"""A pipeline that is stuck on a bad games file names it, and continues when it has been removed."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.controllers.training.train import queue_training
+from ringrift_cluster.diagnostics.pipeline import idle_stage
+from statemachine.commands.artifacts import AddGames, RemoveArtifacts
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.models import PromoteModel
+from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.types import Evidence
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    digest_of,
+    failed,
+    given,
+    item,
+    learnt,
+    node,
+    played,
+    setting,
+    template,
+)
+
+FILES = ("own", "imported", "newest")
+STAGE = Stage("run", max_attempts=1)
+LOOP = GameConfig(STAGE, Selfplay(STAGE, ahead_games=20), Training(STAGE, games_between=20), Gate(STAGE))
+
+
+def stuck(stage: str, error: str) -> Cluster:
+    config = replace(LOOP, steps=(Step("export", STAGE),) if stage == "export" else ())
+    cluster = given(RaiseFeatureLevel(4), node("a"), template(), setting(f"config/{CONFIG}", config))
+    cluster.do(*learnt(item("first", "initial"), "m"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
+    cluster.do(*played("own"), AddGames(digest_of("imported"), 9, CONFIG, "a", 10, "old.db"), *played("newest"))
+    commands = queue_training(cluster.state)
+    cluster.do(*commands, bound(commands[0].work, "a"), failed(commands[0].work, error=error))
+    return cluster
+
+
+def named(cluster: Cluster, stage: str) -> list[str]:
+    text = idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], stage)
+    return [name for name in FILES if digest_of(name)[:12] in text.partition("games remove")[2].partition("`")[0]]
+
+
+@pytest.mark.parametrize("stage", ["training", "export"])
+@pytest.mark.parametrize(
+    ("error", "bad"),
+    [
+        ("Traceback:\n  ...\ncannot read /jobs/x/inputs/games-0002.npz", "newest"),
+        (f"cannot read /data/artifacts/{digest_of('own')}", "own"),
+        ("unexpected end of file", "imported"),
+    ],
+)
+def test_the_bad_file_is_named_and_training_continues_at_once_without_it(stage: str, error: str, bad: str) -> None:
+    cluster = stuck(stage, error)
+    assert named(cluster, stage) == named(cluster, "selfplay") == [bad]
+    assert queue_training(cluster.state) == []
+    cluster.do(RemoveArtifacts("", (digest_of(bad),)))
+    assert named(cluster, stage) == named(cluster, "selfplay") == []
+    reader = queue_training(cluster.state)[0]
+    games = [file.digest for file in reader.inputs if file.name != "init"]
+    assert games == [digest_of(name) for name in FILES if name != bad]

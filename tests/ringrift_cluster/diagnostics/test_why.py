@@ -1,0 +1,349 @@
+"""Why something waits or idles: the reasons agree with what the next placement does."""
+
+from __future__ import annotations
+
+import json
+
+import msgspec
+import pytest
+from hypothesis import HealthCheck, settings
+from hypothesis import given as drawn
+from hypothesis import strategies as st
+from hypothesis.stateful import invariant
+from msgspec.structs import replace
+
+from ringrift_cluster.config.settings_profiles import Profile
+from ringrift_cluster.diagnostics import why as module
+from ringrift_cluster.diagnostics.why import Reasons
+from ringrift_cluster.scheduler.placement import place_work
+from statemachine.commands.cluster import ChangeSetting, PauseCluster
+from statemachine.commands.jobs import StopJob
+from statemachine.commands.peers import DrainGpu, DrainPeer, RecordHeartbeats
+from statemachine.commands.work import AddWork, CancelWork, PlaceWork
+from statemachine.query_results import Why
+from statemachine.settings import Controller
+from statemachine.state import State
+from statemachine.types import Beat, Gpu, Needs, PeerFacts
+from tests.statemachine.test_random_histories import Histories
+from tests.support.fleet import Fleet
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    claimable,
+    claimed,
+    completed,
+    failed,
+    game_config,
+    given,
+    item,
+    node,
+    setting,
+    started,
+    template,
+    trained,
+)
+
+GIB = 1 << 30
+
+
+def why(cluster: Cluster | Fleet, work: str = "w1") -> Why:
+    return Reasons(cluster.state).of_item(cluster.state.work[work])
+
+
+def idle(cluster: Cluster | Fleet, name: str = "a") -> Why:
+    return Reasons(cluster.state).of_node(cluster.state.peers[name])
+
+
+def reason(cluster: Cluster, work: str = "w1") -> tuple[str, str]:
+    """The sentence and the code of the first reason."""
+    found = why(cluster, work)
+    return found.sentence, found.reasons[0].code if found.reasons else ""
+
+
+def placed(*steps: object, **more: object) -> Cluster:
+    return given(template(), *steps, item("w1", template="run", **more))  # type: ignore[arg-type]
+
+
+def test_work_goes_to_the_nodes_that_have_its_program() -> None:
+    lacks = RecordHeartbeats((Beat("a", 1, programs={"run": "its tree is missing"}),))
+    cluster = placed(node("a"), lacks, item("t1", "training", template="run"))
+    for work in ("w1", "t1"):
+        sentence, code = reason(cluster, work)
+        assert code == "program"
+        assert sentence.startswith("no node could run it, even an idle one")
+        assert "a cannot run its program: its tree is missing" in sentence
+    assert not place_work(cluster.state)
+    assert cluster.when(PlaceWork("w1", "a", 1)).last.code == "ineligible"
+    assert {one.peer for one in place_work(cluster.when(node("b")).state)} == {"b"}
+
+
+# --- whatever the state -----------------------------------------------------------------------------
+
+
+def check(state: State) -> None:
+    """Who has no reason is placed next, and nobody else; a node without one gets something."""
+    enabled = state.controller("placement").enabled
+    commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if enabled else []
+    told = Reasons(state)
+    for row in state.work.values():
+        found = told.of_item(row)
+        assert found.sentence
+        if row.status == "pending":
+            assert bool(found.reasons) != (row.work in {command.work for command in commands}), (row, found)
+    for peer in state.peers.values():
+        found = told.of_node(peer)
+        assert bool(found.reasons) != (peer.peer in {command.peer for command in commands}), (peer, found)
+
+
+class Told(Histories):
+    """Random histories of the whole state machine, and what is said in each of their states."""
+
+    @invariant()
+    def the_reasons_are_what_placement_does(self) -> None:
+        check(self.cluster.state)
+
+
+TestTold = Told.TestCase
+TestTold.settings = settings(
+    max_examples=12, stateful_step_count=30, derandomize=True, suppress_health_check=list(HealthCheck)
+)
+
+CARDS = ("NVIDIA H100", "NVIDIA GeForce RTX 3060", "NVIDIA GeForce RTX 4090")
+machines = st.lists(
+    st.builds(
+        lambda slots, cards: (slots, cards),
+        st.integers(0, 3),
+        st.lists(st.sampled_from(CARDS), max_size=2),
+    ),
+    min_size=1,
+    max_size=4,
+)
+work = st.lists(
+    st.tuples(
+        st.sampled_from(("selfplay", "training", "evaluation", "export")),
+        st.sampled_from(("hex8_2p", "hexagonal_4p", "square8_2p", "")),
+        st.sampled_from((Needs(), Needs(cpu_slots=2), Needs(gpus=1), Needs(gpus=1, vram_bytes=6 * GIB), Needs(gpus=2))),
+        st.sampled_from((10, 50)),
+    ),
+    max_size=10,
+)
+
+
+@settings(max_examples=40, derandomize=True, deadline=None)
+@drawn(machines, work, work, st.integers(0, 700))
+def test_the_reasons_of_a_fleet_are_what_placement_does(
+    there: list[tuple[int, list[str]]],
+    first: list[tuple[str, str, Needs, int]],
+    later: list[tuple[str, str, Needs, int]],
+    waited_s: int,
+) -> None:
+    fleet = Fleet(peers=0, profile=Profile.FLEET)
+    for n, (slots, cards) in enumerate(there):
+        gpus = tuple(Gpu(f"GPU-{n}-{k}", card, 16 * GIB) for k, card in enumerate(cards))
+        fleet.join(f"n{n}", PeerFacts(cpu_slots=slots, ram_bytes=64 * GIB, gpus=gpus))
+    for batch, items in enumerate((first, later)):
+        for n, (kind, config, needs, priority) in enumerate(items):
+            fleet.apply(AddWork(f"w{batch}-{n}", kind, config, template="selfplay", needs=needs, priority=priority))
+        check(fleet.state)
+        fleet.apply(*place_work(fleet.state))
+        check(fleet.state)
+        for _ in range(waited_s // 20):
+            fleet.apply(step_ms=2_000)
+            fleet.beat(step_ms=2_000)
+    check(fleet.state)
+
+
+# --- items ------------------------------------------------------------------------------------------
+
+
+def test_nodes_that_never_take_such_work_are_no_reason() -> None:
+    voters = [node(name, slots=0) for name in ("v1", "v2", "v3", "v4", "v5")]
+    cluster = placed(*voters, node("a", slots=1), node("b", slots=1), item("x"), item("y"), bound("x", "a"))
+    cluster.do(bound("y", "b"))
+    found = why(cluster)
+    assert [(one.code, one.count) for one in found.reasons] == [("slots", 2)]
+    assert found.sentence == (
+        "no node has room for it now: a uses 1 of 1 CPU slots (1 more like it); a job there has to end first"
+    )
+
+
+def test_every_waiting_item_can_say_why() -> None:
+    sentence, code = reason(placed())
+    assert (sentence, code) == ("no node has joined the cluster", "no_peers")
+    sentence, code = reason(placed(node("a"), PauseCluster(True, "new racks")))
+    assert (sentence, code) == ("the cluster is paused: new racks; `ringrift-node resume` goes on", "paused")
+    assert reason(given(claimable("w1")))[1] == "unclaimed"
+    assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
+    assert reason(placed(item("w0"), depends_on=("w0",)))[1] == "dependency"
+    training = given(item("t1", "training"), item("w1", "training", ""), item("w0", "training", ""), claimed("c1"))
+    training.do(claimed("c2"))
+    assert reason(training, "w0")[1] == "exclusive"
+    assert "no config" in reason(training, "w0")[0]
+    assert reason(given(item("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
+    off = placed(node("a"), setting("controller/placement", Controller(enabled=False)))
+    assert reason(off)[1] == "placement_off"
+
+
+@pytest.mark.parametrize(
+    ("peer", "needs", "code"),
+    [
+        (node("a", slots=0), Needs(), "slots"),
+        (node("a"), Needs(labels=("x",)), "label"),
+        (node("a"), Needs(gpus=1), "gpu"),
+        (node("a"), Needs(ram_bytes=2**50), "ram"),
+        (node("a", disk_bytes=2**30), Needs(disk_bytes=2**31), "disk"),
+    ],
+)
+def test_what_no_node_could_ever_run_says_so(peer: object, needs: Needs, code: str) -> None:
+    sentence, first = reason(placed(peer, needs=needs))
+    assert first == code
+    assert sentence.startswith("no node could run it, even an idle one; add one that can, or change its needs: a ")
+
+
+def test_what_will_pass_is_told_with_what_ends_it() -> None:
+    assert reason(placed(node("a", not_ready="no shim")))[0] == "no node has room for it now: a takes no work: no shim"
+    drained = placed(node("a", slots=0), node("b", slots=0), node("c"), DrainPeer("c", True))
+    found = why(drained)
+    assert [(one.code, one.count) for one in found.reasons] == [("draining", 1)]
+    assert "`ringrift-node undrain c` puts it back" in found.sentence
+    full = placed(node("a", disk_bytes=2**40, disk_free_bytes=2**30), needs=Needs(disk_bytes=2**31))
+    assert reason(full)[1] == "disk"
+    assert reason(placed(node("a")).after(46_000))[1] == "peer_suspect"
+
+
+def test_a_host_for_tournaments_gets_other_work_only_when_the_item_asks_for_it() -> None:
+    def host(**needs: tuple[str, ...]) -> str:
+        joins = replace(node("h1", labels=("ssh", "tournament")), role="ssh")
+        return reason(placed(joins, needs=Needs(**needs)))[1]
+
+    assert host() == "tournament_host"
+    assert [host(peers=("h1",)), host(labels=("ssh",)), host(labels=("tournament",))] == ["", "", ""]
+    assert reason(placed(node("a", labels=("tournament",))))[1] == ""
+    assert reason(placed(replace(node("h1", labels=("ssh",)), role="ssh")))[1] == ""
+
+
+def test_a_host_that_its_gateway_never_reached_is_named() -> None:
+    def host(name: str, **more: object) -> ChangeSetting:
+        value = {"gateway": "a", "address": "10.0.0.9", "user": "u", **more}
+        return ChangeSetting(f"host/{name}", json.dumps(value))
+
+    hosts = (host("far"), host("off", enabled=False), host("labelled", labels=["x"]), host("there"))
+    there = node("there", labels=("ssh",), slots=0)
+    tournament = placed(node("a"), there, *hosts, needs=Needs(labels=("ssh",)))
+    sentence, code = reason(tournament)
+    assert code == "host_absent"
+    assert "host far has never been reached by its gateway a" in sentence
+    assert why(tournament).reasons[0].count == 2
+    assert reason(placed(node("a"), *hosts, needs=Needs(peers=("labelled",))))[1] == "host_absent"
+    assert reason(placed(node("a"), *hosts, needs=Needs(peers=("b",))))[1] == "not_chosen"
+    assert reason(placed(node("a", slots=0), *hosts))[1] == "slots"
+
+
+def test_who_goes_first_is_named() -> None:
+    cluster = placed(node("a", slots=1), item("urgent", priority=90), priority=10)
+    assert why(cluster, "urgent").sentence == "it starts on a in a moment"
+    assert reason(cluster) == (
+        "no node has room for it now: urgent has its turn first and gets the room on a",
+        "turn",
+    )
+
+
+def test_the_next_match_of_a_new_model_is_awaited() -> None:
+    cluster = given(template(), node("a"), *trained("m"), item("w1"))
+    assert reason(cluster)[1] == "verdict"
+    assert "the next match of a new model is queued in a moment" in idle(cluster).sentence
+    assert reason(cluster.after(5_000, beating=("a",))) == ("it starts on a in a moment", "")
+
+
+def test_a_training_names_the_jobs_that_end_before_it_and_others_name_the_training() -> None:
+    fleet = Fleet(peers=0, profile=Profile.FLEET)
+    fleet.join("a", PeerFacts(cpu_slots=0, ram_bytes=64 * GIB, gpus=(Gpu("GPU-0", "NVIDIA H100", 80 * GIB),)))
+    small = Needs(gpus=1, vram_bytes=GIB)
+    fleet.apply(AddWork("play", "selfplay", template="selfplay", needs=small))
+    fleet.apply(*place_work(fleet.state))
+    fleet.apply(AddWork("train", "training", template="training", needs=Needs(gpus=1)))
+    fleet.apply(AddWork("more", "selfplay", template="selfplay", needs=small, priority=90))
+    assert "it gets GPU-0 of a after play.1; nothing else is placed there" in why(fleet, "train").sentence
+    assert "the room on a is kept for train" in why(fleet, "more").sentence
+    assert "its room is kept for train" in idle(fleet).sentence
+
+
+def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
+    fleet = Fleet(peers=0, profile=Profile.FLEET)
+    fleet.join("a", PeerFacts(cpu_slots=0, ram_bytes=64 * GIB, gpus=(Gpu("GPU-0", "NVIDIA H100", 80 * GIB),)))
+    for name in ("one", "two"):
+        fleet.apply(AddWork(name, "selfplay", "hex8_2p", template="selfplay", needs=Needs(gpus=1, vram_bytes=GIB)))
+        fleet.apply(*place_work(fleet.state))
+    assert [one.code for one in why(fleet, "two").reasons] == ["sharing"]
+
+
+def test_items_that_run_or_are_over_say_so_too() -> None:
+    cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    assert reason(cluster)[0] == "running as job w1.1 on a, which is running"
+    cluster.do(StopJob("w1.1", 1, "preempted"))
+    assert reason(cluster)[0].endswith("told to stop: preempted")
+    cluster.do(completed("w1"))
+    assert reason(cluster)[0] == "it is completed"
+    assert reason(given(item("w1"), CancelWork("w1", "typo")))[0] == "typo"
+
+
+def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
+    fleet = Fleet(peers=0, profile=Profile.FLEET)
+    fleet.apply(claimable("w1", config="hex_2p"), claimable("w2", "selfpaly", "hex8_2p"))
+    assert "'hex_2p' has no settings; known are hex8_2p" in why(fleet).sentence
+    assert "no stage has the type 'selfpaly'; known are selfplay" in why(fleet, "w2").sentence
+
+
+def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
+    cluster = given()
+    assert Reasons(cluster.state).stalled() is None
+    cluster.do(claimable("w1"))
+    found = Reasons(cluster.state).stalled()
+    assert found is not None
+    assert (found.reasons[0].code, found.sentence[:4]) == ("unclaimed", "w1: ")
+    cluster.do(item("w2"), claimed("c1"))
+    assert Reasons(cluster.state).stalled() is None
+    for before in ((), (claimable("w0"),)):
+        assert Reasons(placed(node("a"), *before).state).stalled() is None, "one starts in a moment"
+
+
+def test_of_very_many_nodes_some_are_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "MAX_ASKED", 100)
+    cluster = given(template(), item("w1"))
+    row = node("p", slots=0)
+    for number in range(250):
+        cluster.do(msgspec.structs.replace(row, peer=f"p{number}"))
+    assert [one.count for one in why(cluster).reasons] == [84]
+
+
+# --- nodes ------------------------------------------------------------------------------------------
+
+
+def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
+    cluster = given(template(), game_config(), node("a"))
+    assert idle(cluster).sentence == f"a is idle, and nothing waits: {CONFIG}: waits for the first model"
+
+
+def test_an_idle_node_says_what_it_lacks() -> None:
+    assert idle(given(node("a"))).sentence.startswith("a is idle, and nothing waits; `ringrift-node pipeline` says")
+    without = idle(given(node("a", slots=0)))
+    assert without.reasons[0].code == "no_offer"
+    assert "started with `--cpu-slots N`" in without.sentence
+    assert idle(placed(node("a"), PauseCluster(True, "new racks"))).reasons[0].code == "paused"
+    assert "undrain a" in idle(placed(node("a"), DrainPeer("a", True, "a new disk"))).sentence
+    assert idle(placed(node("a"))).sentence == "w1 starts on a in a moment"
+    lacking = idle(placed(node("a"), needs=Needs(gpus=1)))
+    assert lacking.sentence == (
+        "a is idle, and nothing that waits can start there now: w1: a has 0 free GPUs that fit, 1 are needed"
+    )
+    busy = idle(placed(node("a", slots=1), item("w0"), bound("w0", "a")))
+    assert busy.sentence.startswith("a runs 1 job, and nothing that waits can start there now: w1: a uses 1 of 1")
+
+
+def test_a_drained_gpu_is_told_by_its_node() -> None:
+    fleet = Fleet(peers=0)
+    fleet.join("a", PeerFacts(cpu_slots=0, gpus=(Gpu("GPU-0", "NVIDIA H100", 80 * GIB),)))
+    fleet.apply(DrainGpu("a", "GPU-0", True, "a reset"))
+    fleet.apply(AddWork("w", "export", template="selfplay", needs=Needs(gpus=1)), RecordHeartbeats((Beat("a", 1),)))
+    assert "GPU-0 is out (drained: a reset); `ringrift-node gpus undrain a GPU-0` puts it back" in idle(fleet).sentence

@@ -1,0 +1,170 @@
+"""Alarms about work that waits while nothing of its kind runs."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringrift_cluster.diagnostics.why import MAX_ITEMS
+from ringrift_cluster.monitoring.late_work import STARVED_FACTOR, late_work
+from ringrift_cluster.scheduler.placement import LONG_MS
+from statemachine import settings as st
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
+from statemachine.commands.peers import DrainPeer, RecordHeartbeats
+from statemachine.commands.work import CancelWork
+from statemachine.query_results import Alarm
+from statemachine.types import Beat, Input, Needs
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    Step,
+    bound,
+    claimable,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    given,
+    item,
+    node,
+    started,
+    template,
+)
+
+LATE_MS = st.Timing().alarm_after_ms
+
+
+def late(cluster: Cluster, more_ms: int = 0) -> tuple[Alarm, ...]:
+    cluster.after(LATE_MS + more_ms, beating=tuple(cluster.state.peers))
+    return late_work(cluster.state)
+
+
+def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() -> None:
+    cluster = given(template(), node("a", slots=1), item("s"), bound("s", "a"), started("s"))
+    cluster.do(item("t1", "training", template="run"), item("t2", "training", config="hex8_3p", template="run"))
+    assert late_work(cluster.state) == ()
+    (alarm,) = late(cluster)
+    assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == ("stalled", "training", 2, LATE_MS)
+    assert "2 training items wait and none runs, the first for 5 min" in alarm.sentence
+    assert [(r.code, r.count) for r in alarm.reasons] == [("room_kept", 1)]
+
+
+LOST = RegisterArtifact(digest_of("lost"), 9, "model", CONFIG, "gone")
+INPUT = Input("lost", digest_of("lost"))
+RATING = item("rating", "evaluation", config=CONFIG)
+
+
+def busy(*steps: Step, slots: int = 1) -> Cluster:
+    """A node that plays for the next training, while a rating waits."""
+    play = item("s", config=CONFIG, priority=50), bound("s", "a"), started("s")
+    return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
+
+
+def test_what_lets_more_urgent_work_pass_is_an_alarm_only_when_its_turn_should_have_come() -> None:
+    cluster = busy()
+    assert late(cluster) == ()
+    assert late(cluster, LONG_MS - LATE_MS - 2_000) == ()
+    assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
+
+
+def test_what_gets_room_after_a_long_wait_is_an_alarm_only_when_it_does_not_start() -> None:
+    cluster = busy()
+    assert late(cluster) == ()
+    cluster.do(completed("s"))
+    assert late_work(cluster.state) == ()
+    assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"]
+
+
+@pytest.mark.parametrize(
+    ("why", "cluster"),
+    [
+        ("there is room", busy(slots=2)),
+        ("another node has room", busy(node("b"))),
+        ("its input is nowhere", busy(LOST).when(CancelWork("rating"), item("r", "evaluation", inputs=(INPUT,)))),
+        (
+            "no node could run it",
+            busy().when(CancelWork("rating"), item("r", "evaluation", needs=Needs(labels=("x",)))),
+        ),
+        ("less urgent work has the room", busy().when(CancelWork("rating"), item("r", "evaluation", priority=90))),
+        ("workers claim it", busy().when(CancelWork("rating"), claimable("r", "evaluation"))),
+    ],
+)
+def test_what_more_urgent_work_does_not_keep_waiting_is_an_alarm_beside_it(why: str, cluster: Cluster) -> None:
+    assert [alarm.work_type for alarm in late(cluster)] == ["evaluation"], why
+
+
+def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None:
+    lacks = Beat("a", 1, programs={"run": "its tree is no directory; put it there"})
+    cluster = given(template(), node("a"), node("b", slots=0), RecordHeartbeats((lacks,)))
+    (alarm,) = late_work(cluster.state)
+    assert (alarm.kind, alarm.count) == ("no_program", 1)
+    assert "first run: a cannot run its program: its tree is no directory; put it there" in alarm.sentence
+    assert not late_work(cluster.when(node("c")).state)
+
+
+def test_a_kind_of_which_something_runs_is_none() -> None:
+    cluster = given(template(), node("a", slots=1), item("w1"), item("w2"), bound("w1", "a"), started("w1"))
+    assert late(cluster) == ()
+
+
+def test_what_waits_for_something_else_or_for_an_operator_is_none() -> None:
+    cluster = given(template(), node("a"), claimable("first", "export"), claimed("c1"))
+    cluster.do(item("w", depends_on=("first",)))
+    assert late(cluster) == ()
+    cluster = given(template(), item("w"), PauseCluster(True, "a test"))
+    assert late(cluster) == ()
+
+
+def test_the_longest_wait_comes_first_and_only_some_are_explained() -> None:
+    cluster = given(*(claimable(f"w{n}", f"type{n}") for n in range(5)))
+    found = late(cluster)
+    assert [alarm.work_type for alarm in found] == [f"type{n}" for n in range(5)]
+    assert [bool(alarm.reasons) for alarm in found] == [True, True, True, False, False]
+
+
+def test_the_first_of_each_config_is_looked_at() -> None:
+    cluster = given(claimable("new", config="hex8_3p", priority=90)).after(LATE_MS // 2)
+    cluster.do(claimable("late"))
+    (alarm,) = late_work(cluster.after(LATE_MS // 2).state)
+    assert (alarm.count, alarm.waited_ms) == (2, LATE_MS)
+    cluster = given(claimable("again"), claimed("c1", "worker"), claimable("old", config="hex8_3p")).after(5_000)
+    cluster.do(failed("again", "stopped"))
+    assert late(cluster)[0].waited_ms == LATE_MS + 5_000
+
+
+def test_an_item_that_waits_for_another_hides_none_that_stands_behind_it() -> None:
+    cluster = given(template(), node("a", slots=0), item("first", depends_on=("nobody",), priority=90), item("behind"))
+    (alarm,) = late(cluster)
+    assert "; behind: no node could run it" in alarm.sentence
+    waiting = [item(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
+    assert late(given(template(), node("a", slots=0), *waiting, item("behind"))) == ()
+
+
+def test_a_peer_that_is_drained_is_counted_under_its_reason() -> None:
+    cluster = given(template(), node("a"), item("w"), DrainPeer("a", True, "new disk"))
+    (alarm,) = late(cluster)
+    assert [(r.code, r.count) for r in alarm.reasons] == [("draining", 1)]
+    assert "new disk" in alarm.sentence
+
+
+def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm() -> None:
+    cluster = given(template(), node("a"), item("w1"), bound("w1", "a"), started("w1"))
+    moon, young = Needs(labels=("moon",)), item("young", config="hex8_4p", needs=Needs(labels=("sun",)))
+    cluster.do(item("w2", needs=moon), item("w3", config="hex8_3p", needs=moon), item("w4", config="", needs=moon))
+    assert late(cluster, 8 * LATE_MS) == ()
+    cluster.do(young)
+    (alarm,) = late(cluster)
+    assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == (
+        "starved",
+        "selfplay",
+        2,
+        STARVED_FACTOR * LATE_MS,
+    )
+    assert "2 configs wait" in alarm.sentence
+    assert "first selfplay of hex8_3p for 50 min; w3: no node could run it" in alarm.sentence
+    assert [(r.code, r.count) for r in alarm.reasons] == [("label", 1)]
+    cluster.do(CancelWork("w3"))
+    assert "first selfplay of no config" in late_work(cluster.state)[0].sentence
+    cluster.do(PauseCluster(True, "a test"))
+    assert late_work(cluster.state) == ()

@@ -1,0 +1,169 @@
+"""Between a training and its verdict nothing else starts where the test can run."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, Awaited, awaited
+from ringrift_cluster.scheduler.placement import place_work
+from statemachine import queries, setting_texts
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import ReportJob
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.schema.gauntlets import GauntletStatus
+from statemachine.schema.jobs import Job
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.work import WorkStatus
+from statemachine.settings import Controller
+from statemachine.types import Beat, Input
+from tests.support.fleet import Fleet
+
+KEY = "connect4_2p"
+
+
+def one_config(peers: int = 1, slots: int = 1) -> Fleet:
+    """A fleet that learns one game alone."""
+    fleet = Fleet(peers=peers, slots=slots)
+    for key, config in fleet.state.configs().items():
+        if key != KEY:
+            fleet.apply(ChangeSetting(f"config/{key}", setting_texts.encode(replace(config, enabled=False))))
+    return fleet
+
+
+def settle(fleet: Fleet) -> None:
+    """Let the policies decide until none has anything to add."""
+    while fleet.decide(step_ms=0):
+        pass
+
+
+def until_trained(fleet: Fleet) -> str:
+    """Play until a training has just made a model that has to beat the champion."""
+    while True:
+        settle(fleet)
+        for job in fleet.live():
+            fleet.finish(job)
+            if job.work_type == "training":
+                return queries.candidates(fleet.state, KEY)[0]
+        fleet.beat()
+
+
+def until_tested(fleet: Fleet, step: str = "gauntlet") -> list[Job]:
+    """Play until the matches of a candidate's test run, or its validation; answers these."""
+    until_trained(fleet)
+    while True:
+        settle(fleet)
+        if matches := [job for job in fleet.live() if job.work.startswith(step)]:
+            return matches
+        for job in fleet.live():
+            fleet.finish(job)
+
+
+def kinds(jobs: list[Job]) -> set[str]:
+    return {job.work.partition("-")[0] for job in jobs}
+
+
+def test_nothing_but_its_matches_starts_between_a_training_and_its_verdict() -> None:
+    fleet = one_config(slots=2)
+    candidate = until_trained(fleet)
+    before = {job.job for job in fleet.live()}
+    fleet.apply(AddWork("mine", "selfplay", KEY, template="selfplay", params={"games": "9"}))
+    started: list[Job] = []
+    while fleet.state.models[candidate].status is ModelStatus.CANDIDATE:
+        settle(fleet)
+        jobs = [job for job in fleet.live() if job.job not in before]
+        started += jobs
+        assert jobs, "the test stands still"
+        fleet.finish(jobs[0])
+    assert kinds(started) == {"validation", "gauntlet"}
+
+
+def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> None:
+    fleet = one_config()
+    config = fleet.state.configs()[KEY]
+    stages = {"selfplay": config.selfplay, "training": config.training, "gate": config.gate}
+    alike = {name: replace(one, stage=replace(one.stage, priority=50)) for name, one in stages.items()}
+    fleet.apply(ChangeSetting(f"config/{KEY}", setting_texts.encode(replace(config, **alike))))
+    started = []
+    for _ in range(3):  # the second one is a champion to watch and to rate
+        until_trained(fleet)
+        while queries.candidates(fleet.state, KEY):
+            settle(fleet)
+            (job,) = fleet.live()
+            started.append(job)
+            fleet.finish(job)
+    assert "gauntlet" in kinds(started)
+    assert kinds(started).isdisjoint({"watch", "rating"})
+
+
+def test_a_step_that_never_comes_holds_others_up_for_a_moment_only() -> None:
+    fleet = one_config()
+    fleet.apply(ChangeSetting("controller/validation", setting_texts.encode(Controller(enabled=False))))
+    until_trained(fleet)
+    assert place_work(fleet.state) == []
+    fleet.apply(step_ms=NEXT_STEP_MS)
+    assert [type(command) for command in place_work(fleet.state)] == [PlaceWork]
+
+
+def test_what_people_call_more_urgent_than_a_test_goes_before_it() -> None:
+    fleet = one_config()
+    until_trained(fleet)
+    fleet.apply(AddWork("mine", "export", KEY, 101, "selfplay"), AddWork("theirs", "export", KEY, 99, "selfplay"))
+    settle(fleet)
+    assert [job.work for job in fleet.live()] == ["mine"]
+    fleet.apply(ReportJob("mine.1", fleet.live()[0].fence, "running"))
+
+
+def test_matches_that_cannot_change_a_verdict_any_more_end_with_it() -> None:
+    fleet = one_config(peers=4)
+    first, second = until_tested(fleet)
+    fleet.finish(first)
+    settle(fleet)
+    test = fleet.state.gauntlets[fleet.state.work[first.work].spec.gauntlet]
+    assert test.status is GauntletStatus.ACCEPTED
+    assert fleet.state.work[second.work].status is WorkStatus.CANCELLED
+    assert fleet.state.jobs[second.job].desired == "stop"
+
+
+@pytest.mark.parametrize("step", ["validation", "gauntlet"])
+def test_a_verdict_does_not_wait_for_a_machine_that_has_fallen_silent(step: str) -> None:
+    fleet = one_config(peers=4)
+    matches = until_tested(fleet, step)
+    silent = matches[0].peer
+    for _ in range(4):
+        fleet.apply(RecordHeartbeats(tuple(Beat(name, 1) for name in fleet.names if name != silent)), step_ms=2_000)
+    assert fleet.state.peers[silent].status == "suspect"
+    settle(fleet)
+    known = {job.work for job in matches}
+    for job in fleet.live():
+        if job.work not in known and not job.work.startswith(step):
+            fleet.finish(job)
+    settle(fleet)
+    (again,) = (job for job in fleet.live() if job.work not in known and job.work.startswith(step))
+    assert again.peer != silent
+    fleet.finish(again)
+    settle(fleet)
+    assert fleet.state.work[matches[0].work].status is WorkStatus.CANCELLED
+
+
+def test_what_waits_for_an_item_is_seen_from_its_inputs_and_its_config() -> None:
+    fleet = one_config()
+    candidate = until_trained(fleet)
+    settle(fleet)
+    state = fleet.state
+    champion = Input("a", queries.champion(state, KEY))
+    fleet.apply(
+        AddWork("match", "evaluation", KEY, inputs=(champion, Input("b", candidate))),
+        AddWork("rating", "evaluation", KEY, inputs=(champion,)),
+        AddWork(f"training-{KEY}-g9-0-export", "export", KEY),
+        AddWork("games", "selfplay", KEY),
+        AddWork("mine", "export", KEY),
+        AddWork("theirs", "selfplay", "unknown"),
+    )
+    found = {name: awaited(state, row) for name, row in state.work.items()}
+    assert found["match"] is Awaited.VERDICT
+    assert found[f"training-{KEY}-g9-0-export"] is Awaited.MODEL
+    assert found["games"] is Awaited.TRAINING
+    assert found["rating"] is Awaited.RATING
+    assert found["mine"] is found["theirs"] is Awaited.NOTHING

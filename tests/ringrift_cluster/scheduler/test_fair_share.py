@@ -1,0 +1,136 @@
+"""The terms of a config's priority, and whose turn it is."""
+
+from __future__ import annotations
+
+import pytest
+
+from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_terms, elo_gain
+from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import CompleteJob, ReportJob
+from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.types import Tally
+from tests.support.fleet import Fleet
+from tests.support.state_machine import CONFIG, Cluster, bound, completed, given, item, node, setting, started
+
+MINUTE = 60_000
+
+
+def config(**more: object) -> GameConfig:
+    stage = Stage(template="run")
+    return GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), **more)  # type: ignore[arg-type]
+
+
+def two_configs(**more: object) -> Cluster:
+    return given(
+        RaiseFeatureLevel(2),
+        node("a"),
+        setting(f"config/{CONFIG}", config(**more)),
+        setting("config/hex8_2p", config()),
+    )
+
+
+@pytest.mark.parametrize(
+    ("known", "terms"),
+    [
+        ({}, {}),
+        ({"a": LearningProgress(), "b": LearningProgress(90, 9, 10, 1)}, {"a": 0.0, "b": 0.0}),
+        ({"a": LearningProgress(90, 9, 10, 0), "b": LearningProgress(0, 9, 0, 0)}, {"a": 2.0, "b": -2.0}),
+        ({"a": LearningProgress(90, 9, 10, 5), "b": LearningProgress(0, 9, 0, 5)}, {"a": 1.0, "b": -1.0}),
+        ({"a": LearningProgress(0, 9, 0, 0), "b": LearningProgress(0, 9, 0, 0)}, {"a": 0.0, "b": 0.0}),
+        (
+            {name: LearningProgress(1, 1, 60 * (name == "a"), 0) for name in "abcd"},
+            {"a": 3.0, "b": -2, "c": -2, "d": -2},
+        ),
+    ],
+)
+def test_the_curriculum_follows_the_elo_of_a_gpu_hour_as_far_as_that_is_certain(
+    known: dict[str, LearningProgress], terms: dict[str, float]
+) -> None:
+    assert curriculum_terms(known) == terms
+
+
+def test_a_result_says_how_much_stronger_a_model_is_and_how_sure_that_is() -> None:
+    even, unsure = elo_gain((Tally(1, 1, 50, 50, 0),))
+    better, sure = elo_gain((Tally(1, 1, 600, 400, 0),))
+    assert even == pytest.approx(0)
+    assert better == pytest.approx(70, abs=2)
+    assert sure < unsure
+
+
+def test_terms_are_shown_one_by_one_and_bounded() -> None:
+    cluster = two_configs(weight=7, boost=6)
+    found = priorities(cluster.state, {CONFIG: LearningProgress(elo=900), "hex8_2p": LearningProgress(elo=-50)})
+    assert found[CONFIG] == Priority(weight=7, elo=3, curriculum=0, boost=6, starvation=0)
+    assert found["hex8_2p"] == Priority(weight=10, elo=0, curriculum=0, boost=0, starvation=0)
+
+
+def test_a_config_whose_selfplay_stands_still_rises() -> None:
+    cluster = two_configs()
+    cluster.do(item("w"), bound("w", "a"), started("w"), completed("w"))
+    assert priorities(cluster.state)[CONFIG].starvation == 0
+    cluster.after(24 * MINUTE, beating=("a",))
+    assert priorities(cluster.state)[CONFIG].starvation == pytest.approx(2)
+    cluster.do(item("v"), bound("v", "a"))
+    assert priorities(cluster.state)[CONFIG].starvation == 0
+
+
+def test_every_config_has_a_quarter_of_the_mean_at_least() -> None:
+    given_parts = parts({"a": Priority(1000, 0, 0, 0, 0), "b": Priority(0, 0, -2, 0, 0)})
+    assert given_parts == {"a": 1000, "b": 125}
+    assert parts({"a": Priority(0, 0, 0, 0, 0)}) == {"a": 1}
+
+
+def test_who_has_used_a_job_more_than_its_part_is_over_it() -> None:
+    claims = Claims({"a": 60, "b": 20, "c": 20}.__getitem__)
+    claims.use("a", 60 * MINUTE)
+    assert not claims.is_over("a"), "nobody else wants any"
+    claims.use("b", 0)
+    assert claims.wanted("a") == 0.75
+    assert claims.fair("a") == 45 * MINUTE
+    assert claims.is_over("a")
+    claims.use("b", 12 * MINUTE)
+    assert not claims.is_over("a")
+
+
+def test_gpus_and_cpu_slots_are_shared_apart() -> None:
+    cluster = two_configs()
+    cluster.do(item("w"), bound("w", "a"))
+    balance = Balance(cluster.state, Running(cluster.state.jobs.values()))
+    assert balance.types[False].used == {"selfplay": 10 * MINUTE}
+    assert balance.types[True].used == {}
+
+
+def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() -> None:
+    cluster = two_configs()
+    for n in range(4):
+        key = (CONFIG, "hex8_2p")[n % 2]
+        cluster.do(item(f"s{n}", "export", key), bound(f"s{n}", "a"), started(f"s{n}"))
+        cluster.after(MINUTE, beating=("a",)).do(completed(f"s{n}"))
+    cluster.do(item("search-0", "search", ""), bound("search-0", "a"), started("search-0"))
+    cluster.after(1_000).do(completed("search-0"))
+    cluster.do(item("more", "export"), item("others", "export", "hex8_2p"), item("search-1", "search", ""))
+    balance = Balance(cluster.state, Running())
+    rows = [cluster.state.work[name] for name in ("more", "others", "search-1")]
+    assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
+
+
+def test_no_kind_of_work_takes_the_share_of_another_on_one_machine() -> None:
+    """Trainings and tests go first, and selfplay still has the time for as many games as they need."""
+    fleet = Fleet(peers=1)
+    used = {"selfplay": 0, "training": 0, "evaluation": 0, "initial": 0}
+    for _ in range(700):
+        fleet.decide()
+        for job in fleet.live():
+            minutes = 8 if job.work_type == "training" else 4
+            fleet.apply(ReportJob(job.job, job.fence, "running"))
+            for _ in range(minutes * 30):
+                fleet.beat(step_ms=2_000)
+            used[job.work_type] += minutes
+            result = fleet.result(job)
+            assert isinstance(result, CompleteJob)
+            fleet.apply(result)
+    total = sum(used.values())
+    assert used["selfplay"] > 0.25 * total, used
+    assert used["training"] > 0.1 * total, used
+    assert used["evaluation"] > 0.1 * total, used

@@ -1,0 +1,200 @@
+"""Which machine an item gets, of those that are free."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from ringrift_cluster.config.settings_profiles import Profile
+from ringrift_cluster.diagnostics.node_ranking import ranked_nodes
+from ringrift_cluster.scheduler.gpu_affinity import size_of, suitable_gpus
+from ringrift_cluster.scheduler.node_cache import nodes_of
+from ringrift_cluster.scheduler.placement import place_work
+from ringrift_cluster.scheduler.queue_order import Turns
+from statemachine.commands import Command
+from statemachine.commands.jobs import CompleteJob, ReportJob
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.schema.jobs import Job
+from statemachine.schema.work import Work
+from statemachine.types import Beat, Gpu, MachineLoad, Needs, PeerFacts
+from tests.support.fleet import Fleet
+
+GIB = 1 << 30
+ON_GPU = Needs(gpus=1)
+
+
+def fleet_of(profile: Profile = Profile.FLEET, /, **machines: PeerFacts) -> Fleet:
+    fleet = Fleet(peers=0, profile=profile)
+    for name, facts in machines.items():
+        fleet.join(name, facts)
+    return fleet
+
+
+def with_gpu(name: str, slots: int = 8) -> PeerFacts:
+    return PeerFacts(cpu_slots=slots, ram_bytes=64 * GIB, gpus=(Gpu(f"GPU {name}".replace(" ", "-"), name, 80 * GIB),))
+
+
+def placed(fleet: Fleet, *items: AddWork) -> list[str]:
+    """The machines of items that are queued one after the other, each when the one before has started."""
+    for item in items:
+        fleet.apply(item)
+        fleet.apply(*(c for c in place_work(fleet.state) if isinstance(c, PlaceWork)))
+    return [fleet.state.jobs[fleet.state.work[item.work].job].peer for item in items]
+
+
+def ended(job: Job) -> list[Command]:
+    return [ReportJob(job.job, job.fence, "running"), CompleteJob(job.job, job.fence, {"games": 1})]
+
+
+def play(config: str, name: str = "", **more: object) -> AddWork:
+    return AddWork(name or config, "selfplay", config, template="selfplay", needs=ON_GPU, **more)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("order", [("hex8_2p", "hexagonal_4p"), ("hexagonal_4p", "hex8_2p")])
+@pytest.mark.parametrize("profile", [Profile.FLEET, Profile.DEMO])
+def test_a_large_board_gets_the_large_gpu_whoever_comes_first(order: tuple[str, str], profile: Profile) -> None:
+    """Also of items whose configs have no settings, as in the profile `demo`."""
+    fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
+    machines = dict(zip(order, placed(fleet, *map(play, order)), strict=True))
+    assert machines == {"hex8_2p": "b", "hexagonal_4p": "a"}
+
+
+def test_boards_take_any_gpu_when_none_of_their_own_is_free() -> None:
+    fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
+    assert placed(fleet, play("hex8_2p"), play("square8_2p")) == ["b", "a"]
+
+
+def test_where_all_boards_are_alike_the_strongest_gpu_goes_first() -> None:
+    fleet = fleet_of(a=with_gpu("NVIDIA GeForce RTX 3060"), b=with_gpu("NVIDIA H100"))
+    assert placed(fleet, AddWork("w", "selfplay", "mine", template="selfplay", needs=ON_GPU)) == ["b"]
+
+
+def test_a_gpu_that_becomes_free_goes_to_the_waiting_board_that_it_suits() -> None:
+    """Also when the item of another board has waited longer; who is more urgent still goes first."""
+    fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
+    placed(fleet, play("hexagonal_2p"), play("hex8_2p"))
+    fleet.apply(play("hex8_2p", "small"), play("hexagonal_2p", "large"))
+    for job in fleet.live():
+        if job.peer == "a":
+            fleet.apply(*ended(job))
+    (command,) = place_work(fleet.state)
+    assert isinstance(command, PlaceWork)
+    assert command.work == "large"
+    fleet.apply(play("hex8_2p", "urgent", priority=90))
+    (command,) = place_work(fleet.state)
+    assert isinstance(command, PlaceWork)
+    assert command.work == "urgent"
+
+
+def test_who_lets_others_go_first_keeps_its_place_among_its_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
+    placed(fleet, play("hex8_2p"))
+    fleet.apply(play("hex8_2p", "small"), AddWork("export", "export", template="selfplay", priority=1, needs=Needs()))
+    asked: dict[str, set[bool]] = {}
+    add = Turns.add
+
+    def noted(turns: Turns, number: int, row: Work, *, on_gpu: bool) -> None:
+        asked.setdefault(row.work, set()).add(on_gpu)
+        add(turns, number, row, on_gpu=on_gpu)
+
+    monkeypatch.setattr(Turns, "add", noted)
+    assert {command.work for command in place_work(fleet.state) if isinstance(command, PlaceWork)} == {
+        "small",
+        "export",
+    }
+    assert asked == {"small": {True}, "export": {False}}
+
+
+def test_work_without_a_gpu_goes_to_machines_without_one() -> None:
+    fleet = fleet_of(a=with_gpu("NVIDIA H100", slots=64), b=PeerFacts(cpu_slots=2), c=PeerFacts(cpu_slots=1))
+    items = [AddWork(f"export{n}", "export", template="selfplay", needs=Needs()) for n in range(4)]
+    assert placed(fleet, *items) == ["b", "b", "c", "a"]
+    for job in fleet.live():
+        fleet.apply(*ended(job))
+    assert placed(fleet, AddWork("train", "training", template="training", needs=Needs())) == ["b"]
+
+
+@pytest.mark.parametrize("load", [MachineLoad(100, 32 * GIB), MachineLoad(0, GIB)])
+@pytest.mark.parametrize("needs", [Needs(), ON_GPU])
+def test_a_loaded_machine_gets_work_last(load: MachineLoad, needs: Needs) -> None:
+    fleet = fleet_of(a=with_gpu("NVIDIA H100", slots=64), b=with_gpu("NVIDIA GeForce RTX 3060", slots=1))
+    fleet.apply(RecordHeartbeats((Beat("a", 1, load=load),)))
+    items = [AddWork(f"w{n}", "export", template="selfplay", needs=needs) for n in range(2)]
+    assert placed(fleet, *items) == ["b", "a"]
+    fleet.apply(RecordHeartbeats((Beat("a", 1, load=MachineLoad(20, 60 * GIB)),)))
+    for job in fleet.live():
+        fleet.apply(*ended(job))
+    assert placed(fleet, AddWork("later", "export", template="selfplay", needs=needs)) == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("config", "size"),
+    [
+        ("hex8_2p", 6),
+        ("square8_3p", 6),
+        ("square19_4p", 8),
+        ("hexagonal_3p", 9),
+        ("chess_2p", 0),
+        ("", 0),
+        ("x 0_2p", 0),
+    ],
+)
+def test_the_name_of_a_board_tells_its_size(config: str, size: int) -> None:
+    assert size_of(config) == size
+
+
+@settings(max_examples=60, deadline=None)
+@given(
+    st.dictionaries(st.sampled_from(["hex8_2p", "square8_2p", "square19_2p", "hexagonal_2p"]), st.integers(0, 1000)),
+    st.dictionaries(st.integers(1, 5_000), st.integers(0, 50), max_size=12),
+)
+def test_each_size_of_board_has_what_its_configs_weigh_of_all_gpus(
+    weights: dict[str, int], powers: dict[int, int]
+) -> None:
+    found = suitable_gpus(weights, powers)
+    sizes = {size_of(config) for config in weights}
+    assert set(found) == (sizes if len(sizes) > 1 and any(powers.values()) else set())
+    ordered = [found[size] for size in sorted(found)]
+    assert all(a.least <= b.least and a.most <= b.most for a, b in pairwise(ordered))
+    if ordered:
+        there = [power for power, count in powers.items() if count]
+        assert (ordered[0].least, ordered[-1].most) == (min(there), max(there))
+        parts = {
+            size: sum(max(weight, 1) for config, weight in weights.items() if size_of(config) == size) for size in sizes
+        }
+        whole = sum(parts.values())
+        assert sum(found[size].time * parts[size] / whole for size in sizes) == pytest.approx(1)
+
+
+def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_against_the_others() -> None:
+    fleet = fleet_of(
+        h100=with_gpu("NVIDIA H100"),
+        small=with_gpu("NVIDIA GeForce RTX 3060"),
+        cpu=PeerFacts(cpu_slots=2, ram_bytes=64 * GIB),
+        voter=PeerFacts(cpu_slots=0),
+    )
+    told = ranked_nodes(fleet.state, "selfplay", "hexagonal_4p")
+    assert [(row.node, row.gpus, row.power, row.suits) for row in told] == [
+        ("h100", ["NVIDIA H100"], 2000, True),
+        ("small", ["NVIDIA GeForce RTX 3060"], 51, False),
+    ]
+    assert [row.node for row in ranked_nodes(fleet.state, "selfplay", "hex8_2p")] == ["small", "h100"]
+    exports = ranked_nodes(fleet.state, "export", "")
+    assert [(row.node, row.leaves_gpus) for row in exports] == [("cpu", False), ("h100", True), ("small", True)]
+    assert [row.node for row in ranked_nodes(fleet.state, "training", "")] == ["h100", "small"]
+    assert placed(fleet, play("hexagonal_4p")) == ["h100"]
+    first, last = ranked_nodes(fleet.state, "selfplay", "hexagonal_2p")
+    assert (first.node, last.node, first.obstacle) == ("small", "h100", "")
+    assert last.obstacle.endswith("a job there has to end first")
+
+
+@pytest.mark.parametrize(("profile", "even"), [(Profile.FLEET, False), (Profile.DEMO, True)])
+def test_only_configs_that_play_on_gpus_get_more_time_for_weak_ones(profile: Profile, even: bool) -> None:
+    fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
+    nodes = nodes_of(fleet.state)
+    nodes.refresh(fleet.state)
+    assert {nodes.time(config) == 1.0 for config in fleet.state.configs()} == {even}

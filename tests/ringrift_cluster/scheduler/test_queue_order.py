@@ -1,0 +1,49 @@
+"""Whose item is next: the quick answer is the one that comparing all classes gives."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from ringrift_cluster.scheduler.fair_share import Balance, Running
+from ringrift_cluster.scheduler.node_selection import placeholder_job
+from ringrift_cluster.scheduler.queue_order import Turns
+from statemachine.commands.work import AddWork
+from statemachine.types import Needs
+from tests.support.fleet import Fleet
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_next_item_is_the_one_of_the_least_urgency_whatever_was_placed_before(seed: int) -> None:
+    rng = random.Random(seed)
+    fleet = Fleet(peers=0)
+    names = [f"board{n}" for n in range(12)]
+    for number in range(300):
+        kind, on_gpu = rng.choice((("selfplay", 1), ("selfplay", 1), ("evaluation", 1), ("search", 0)))
+        needs = Needs(gpus=on_gpu, cpu_slots=1 - on_gpu)
+        priority = rng.choice((10, 50, 50, 90))
+        fleet.apply(AddWork(f"w{number}", kind, rng.choice(names), priority, "selfplay", needs=needs))
+    state = fleet.state
+    queues = [[state.work[name] for _, _, name in group.queue] for _, _, group in state.index.groups()]
+    balance = Balance(state, Running(), {name: rng.uniform(1, 20) for name in names})
+    turns = Turns(balance)
+    heads = dict(enumerate(queue.pop(0) for queue in queues))
+    for number, row in heads.items():
+        turns.add(number, row, on_gpu=state.needs_of(row.spec).gpus > 0)
+    for _ in range(250):
+        urgency = {n: balance.urgency(row, on_gpu=state.needs_of(row.spec).gpus > 0) for n, row in heads.items()}
+        turn = turns.take()
+        assert turn is not None
+        number, row = turn
+        assert row is heads.pop(number)
+        assert urgency[number][:-1] == pytest.approx(min(urgency.values())[:-1])
+        if rng.random() < 0.8:
+            needs = state.needs_of(row.spec)
+            balance.add(placeholder_job(state, row, "a", ("GPU-1",) * needs.gpus))
+        if queues[number]:
+            row = heads[number] = queues[number].pop(0)
+            turns.add(number, row, on_gpu=state.needs_of(row.spec).gpus > 0)
+        if not heads:
+            assert turns.take() is None
+            break
