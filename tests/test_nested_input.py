@@ -13,7 +13,12 @@ import msgspec
 import pytest
 
 from executors.agent import shown_games
-from executors.jobs import file_counts, game_copies, outcome, positions, search_messages, textfiles, turns
+from executors.engines import positions
+from executors.engines import protocol as engine_protocol
+from executors.game_records import counting, duplicates
+from executors.jobs import search_messages
+from executors.results import outcome
+from executors.text import files as text_files
 from ringrift_cluster.adoption import project
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
 from statemachine.errors import UNDECODABLE
@@ -32,11 +37,11 @@ def nested(depth: int) -> str:
     ("parse", "error"),
     [
         (positions.read, positions.NoPositions),
-        (turns.read, turns.NoTurn),
+        (engine_protocol.read, engine_protocol.NoTurn),
         (outcome.decode_result, UNDECODABLE),
         (lambda text: search_messages.join({"part-0": text.decode()}, search_messages.Candidates), msgspec.DecodeError),
-        (lambda text: textfiles.parse_json(text.decode()), textfiles.BadText),
-        (lambda _: textfiles.parse_toml(f"a = {nested(DEPTHS[1])}"), textfiles.BadText),
+        (lambda text: text_files.parse_json(text.decode()), text_files.BadText),
+        (lambda _: text_files.parse_toml(f"a = {nested(DEPTHS[1])}"), text_files.BadText),
     ],
 )
 def test_nested_text_is_refused(parse: Callable[[bytes], object], error: type[Exception]) -> None:
@@ -47,13 +52,13 @@ def test_nested_text_is_refused(parse: Callable[[bytes], object], error: type[Ex
 def test_nested_output_files_cannot_be_counted(tmp_path: Path) -> None:
     file = tmp_path / "output"
     file.write_text(TOO_DEEP)
-    with pytest.raises(file_counts.Uncountable):
-        file_counts.count(file, "json:games")
+    with pytest.raises(counting.Uncountable):
+        counting.count(file, "json:games")
     for header in (b"-" * 20_000 + b"1", b"1+" * 20_000 + b"1", b"[1]", b"{[]: 1}"):
         with zipfile.ZipFile(file, "w") as archive:
             archive.writestr("x.npy", b"\x93NUMPY\x01\x00" + len(header).to_bytes(2, "little") + header)
-        with pytest.raises(file_counts.Uncountable):
-            file_counts.count(file, "npz:x")
+        with pytest.raises(counting.Uncountable):
+            counting.count(file, "npz:x")
 
 
 @pytest.mark.parametrize("depth", DEPTHS)
@@ -61,11 +66,11 @@ def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tm
     file = tmp_path / "games.jsonl"
     file.write_text(f'{{"moves": {nested(depth)}}}\n')
     with pytest.raises(ValueError, match="nested"):
-        list(game_copies.games_of(file, "moves"))
+        list(duplicates.games_of(file, "moves"))
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE TABLE moves (game, move)")
         database.executemany("INSERT INTO moves VALUES (?, ?)", enumerate(map(nested, (depth, depth, depth + 1))))
-        first, same, other = game_copies.in_database(database, "moves:game:move")
+        first, same, other = duplicates.in_database(database, "moves:game:move")
     assert first == same != other
 
 

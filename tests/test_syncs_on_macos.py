@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.state_db import StateDb
+from executors.agent.state_db import StateDb
 from executors.storage import durable_files
 from executors.storage.disk_errors import find_trouble
 from ringrift_cluster.raft.data_dir import DataDir

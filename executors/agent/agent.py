@@ -40,12 +40,12 @@ from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, pl
 from executors.agent.replicate import GatewayStorage
 from executors.agent.self_check import SelfCheck
 from executors.agent.service import StorageService
+from executors.agent.state_db import StateDb, StateDbError
 from executors.agent.steps.losses import keep_losses
 from executors.drivers.base import Driver
 from executors.drivers.local import LocalDriver
-from executors.jobs import loss_recorder, program_env_file
+from executors.jobs import secrets_file
 from executors.jobs.logs import Logs
-from executors.jobs.state_db import StateDb, StateDbError
 from executors.machine import host
 from executors.machine.gpu_driver import NvmlScanner, Scanner, TimeLimitedScanner
 from executors.machine.gpu_grant import GrantedGpus
@@ -55,6 +55,7 @@ from executors.storage.fetch import ObjectStore, Transfers
 from executors.storage.limits import RateLimiter
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore
+from executors.tracking import recorder
 from statemachine.replica import Replica, ReplicaError
 
 log = logging.getLogger(__name__)
@@ -418,7 +419,7 @@ class Agent:
             facts = await self.node.facts()
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
-            secrets = await self.context.on_disk(program_env_file.complaint, self.options.program_env_file)
+            secrets = await self.context.on_disk(secrets_file.complaint, self.options.program_env_file)
             leaving = LEAVING if self._start_limits.leaving else ""
             refusal = (
                 leaving or self.context.notice or facts.not_ready or self.options.notice.refusal() or secrets[:256]
@@ -442,7 +443,7 @@ class Agent:
     async def _keep_losses(self) -> None:
         """Keep the losses of trainings that run, and mend old files of them one after another."""
         context, mended_s = self.context, self._clock.boot_s()
-        mending = loss_recorder.mending(context.data_dir / loss_recorder.FOLDER, self._clock.wall_ms)
+        mending = recorder.mending(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
             await asyncio.sleep(LOSSES_EVERY_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:

@@ -11,8 +11,8 @@ from typing import ParamSpec, TypeVar
 
 from executors.agent.node_programs import NodePrograms
 from executors.agent.project_builds import ProjectBuilds
+from executors.agent.state_db import StateDb, StateDbError
 from executors.drivers.base import Driver
-from executors.jobs.state_db import StateDb, StateDbError
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu_grant import GpuGrant
 from executors.machine.host import GIB, Clock

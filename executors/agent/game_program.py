@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from executors.agent.stage_programs import in_place
 from executors.agent.trial import Trial, TrialError
-from executors.jobs import turns
-from executors.jobs.turns import NoTurn, Turn
+from executors.engines import protocol as engine_protocol
+from executors.engines.protocol import NoTurn, Turn
 from executors.types import Report
 from statemachine.program_templates import Template
 
@@ -112,8 +112,8 @@ class GameProgram:
             self._asking = True
             try:
                 until_s = self._clock() + ANSWER_S
-                self._write(turns.question(moves), until_s)
-                return turns.read(self._line(until_s))
+                self._write(engine_protocol.question(moves), until_s)
+                return engine_protocol.read(self._line(until_s))
             except NoTurn:
                 self.close()  # nobody knows what its next line would answer
                 raise
@@ -129,8 +129,8 @@ class GameProgram:
 
     def _line(self, until_s: float) -> bytes:
         while b"\n" not in self._rest:
-            if len(self._rest) > turns.MAX_BYTES:
-                raise NoTurn(f"its program printed a line of more than {turns.MAX_BYTES >> 20} MiB")
+            if len(self._rest) > engine_protocol.MAX_BYTES:
+                raise NoTurn(f"its program printed a line of more than {engine_protocol.MAX_BYTES >> 20} MiB")
             self._wait(until_s, self._reader)
             if data := os.read(self._reader, 65536):
                 self._rest += data

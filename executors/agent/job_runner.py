@@ -23,6 +23,8 @@ import msgspec
 
 from executors.agent.context import AgentContext
 from executors.agent.reconcile import LocalJob, Phase
+from executors.agent.runner.restart_policy import after_restarts
+from executors.agent.state_db import JobRecord
 from executors.agent.steps.checkpoint_replication import replicating_checkpoints
 from executors.agent.steps.checkpoints import restore_checkpoint, save_after_failure, save_checkpoint
 from executors.agent.steps.inputs import fetch_inputs
@@ -37,11 +39,9 @@ from executors.agent.steps.results import collect, judge, publish, refuse_repeat
 from executors.agent.steps.step import End, NotStarted, Prepared
 from executors.backoff import Backoff
 from executors.jobs.job_dir import Checkpoint, JobDir
-from executors.jobs.loss_recorder import LossRecorder
-from executors.jobs.outcome import Failure, fails_over_cuda
-from executors.jobs.process_control import ProcessIdentity
-from executors.jobs.restart_policy import after_restarts
-from executors.jobs.state_db import JobRecord
+from executors.process.control import ProcessIdentity
+from executors.results.outcome import Failure, fails_over_cuda
+from executors.tracking.recorder import LossRecorder
 from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.errors import Code, Done, Rejected, Result

@@ -15,7 +15,7 @@ from executors.agent.context import AgentContext
 from executors.agent.job_runner import JobRunner
 from executors.agent.node_facts import NodeFacts
 from executors.agent.reconcile import OVERDUE_S, Action, ActionKind, Phase, StartLimits
-from executors.jobs.outcome import Failure
+from executors.results.outcome import Failure
 from statemachine.commands import Command
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.queries import Assignment

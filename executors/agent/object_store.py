@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any
 from executors.agent.cluster_files import ClusterFiles
 from executors.agent.context import AgentContext
 from executors.agent.stored_files import Scrubber
-from executors.jobs import textfiles
 from executors.storage import metadata
 from executors.storage.bucket_contents import BucketContents, BucketObject
 from executors.storage.disk_errors import trouble_with
@@ -34,6 +33,7 @@ from executors.storage.download import Rest, SourceFailed
 from executors.storage.fetch import NotStored, ObjectStore
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError
+from executors.text import files as text_files
 from statemachine.artifact_copies import Copy
 from statemachine.commands.artifacts import AddHolder
 from statemachine.schema.artifacts import STORE
@@ -113,10 +113,10 @@ def credentials_in(path: Path) -> dict[str, str]:
     """The keys of the section `default`, or of the only one. Raises StoreMisconfigured, which never quotes the file."""
     parser = configparser.ConfigParser(interpolation=None, default_section="\0")
     try:
-        parser.read_string(textfiles.read(path.expanduser()))
+        parser.read_string(text_files.read(path.expanduser()))
     except OSError as error:
         raise StoreMisconfigured(f"the credentials file {path} cannot be read ({trouble_with(path, error)})") from None
-    except textfiles.BadText as error:
+    except text_files.BadText as error:
         raise StoreMisconfigured(f"the credentials file {path} cannot be read ({error})") from None
     except configparser.Error:
         raise StoreMisconfigured(

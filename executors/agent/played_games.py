@@ -17,7 +17,7 @@ from executors.agent.context import AgentContext
 from executors.agent.game_program import GameProgram
 from executors.agent.shared_answers import SharedAnswers
 from executors.agent.stage_programs import NoProgram, bring, find
-from executors.jobs.turns import NoTurn, Turn
+from executors.engines.protocol import NoTurn, Turn
 from statemachine.program_templates import Template
 from statemachine.replica import ReplicaError
 

@@ -10,12 +10,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from executors.drivers.base import Driver
-from executors.jobs import process_control, program_env_file, shim, shim_client
+from executors.jobs import secrets_file
 from executors.jobs.job_dir import JobDir
 from executors.jobs.logs import tail_file
-from executors.jobs.shim_client import ShimOrder
-from executors.jobs.textfiles import BadText
+from executors.process import control as process_control
+from executors.process import shim, shim_client
+from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import remove_tree
+from executors.text.files import BadText
 from statemachine.program_templates import Template
 
 #: A probe has no use for a grace period, so its lease only has to outlast its timeout by the shim's margin.
@@ -88,7 +90,7 @@ class ProbeRunner:
         process_control.private_dir(folder.path.parent)
         process_control.private_dir(folder.path)
         try:
-            return program_env_file.read(self.env_file) if self.env_file is not None else {}
+            return secrets_file.read(self.env_file) if self.env_file is not None else {}
         except BadText:
             return {}  # the agent reports an unreadable file separately
 

@@ -24,9 +24,11 @@ from zlib import crc32
 import msgspec
 from msgspec import Struct
 
-from executors.jobs import process_control, project_build, shim_client
+from executors.jobs import project_build
 from executors.jobs.project_build import BuildFailed
-from executors.jobs.shim_client import ShimOrder
+from executors.process import control as process_control
+from executors.process import shim_client
+from executors.process.shim_client import ShimOrder
 from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree

@@ -17,8 +17,8 @@ from executors.agent.context import AgentContext
 from executors.agent.shared_answers import SharedAnswers
 from executors.agent.stage_programs import NoProgram, bring, find, in_place
 from executors.agent.trial import Trial, TrialError
-from executors.jobs import positions
-from executors.jobs.positions import MAX_BYTES, NoPositions, Position
+from executors.engines import positions
+from executors.engines.positions import MAX_BYTES, NoPositions, Position
 from statemachine.program_templates import Template
 from statemachine.replica import ReplicaError
 

@@ -28,13 +28,13 @@ from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, SendHeartbeat
 from executors.agent.reconcile import Phase
+from executors.agent.state_db import StateDbError
 from executors.drivers.ssh import known_hosts
 from executors.drivers.ssh.address import address_of
 from executors.drivers.ssh.connection import LOOK_S as HOST_LOOK_S
 from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimits
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
-from executors.jobs.state_db import StateDbError
 from executors.machine import host
 from executors.machine.gpu_grant import GpuGrant
 from executors.machine.preemption_notice import PreemptionNotice

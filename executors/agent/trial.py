@@ -10,24 +10,20 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.jobs import (
-    engine_modes,
-    job_results,
-    output_patterns,
-    process_control,
-    shim,
-    shim_client,
-    templates,
-)
+from executors.engines import modes as engine_modes
+from executors.jobs import output_patterns, templates
 from executors.jobs.job_dir import BadInputName, JobDir, ProgramContext
-from executors.jobs.outcome import Failure, Success, is_below_out
-from executors.jobs.process_control import ProcessIdentity
-from executors.jobs.program_env_file import read as read_secrets
-from executors.jobs.progress_reader import ProgressReader
+from executors.jobs.secrets_file import read as read_secrets
 from executors.jobs.templates import TemplateError
-from executors.jobs.textfiles import BadText
 from executors.machine import host
+from executors.process import control as process_control
+from executors.process import shim, shim_client
+from executors.process.control import ProcessIdentity
+from executors.results import collect
+from executors.results.outcome import Failure, Success, is_below_out
+from executors.results.progress import ProgressReader
 from executors.storage.file_copies import NotInstalled
+from executors.text.files import BadText
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
 from statemachine.program_templates import Template
@@ -148,9 +144,9 @@ class Trial:
 
     def _report(self, cause: str, seconds: float, progress: Progress | None, stop_seconds: float) -> Report:
         path, template = self.folder.path, self._template
-        job_results.end_leftovers(path, host.boot_id())
-        verdict = job_results.judge_job(
-            self.folder, self._work, template, cause, lambda: job_results.run_result_command(path, template.result)
+        collect.end_leftovers(path, host.boot_id())
+        verdict = collect.judge_job(
+            self.folder, self._work, template, cause, lambda: collect.run_result_command(path, template.result)
         )
         ended = shim_client.exit_record(self.folder.path)
         report = Report(

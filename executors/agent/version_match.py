@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from executors.agent.game_program import GameProgram
-from executors.jobs.turns import BadMove, NoTurn, Turn
+from executors.engines.protocol import BadMove, NoTurn, Turn
 from executors.storage.durable_files import write_atomically
 from statemachine.program_templates import Template
 

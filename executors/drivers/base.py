@@ -17,9 +17,9 @@ from typing import Protocol
 
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
-from executors.jobs.process_control import ProcessIdentity
-from executors.jobs.shim_client import ShimOrder
 from executors.machine import host
+from executors.process.control import ProcessIdentity
+from executors.process.shim_client import ShimOrder
 from statemachine.program_templates import Template
 
 

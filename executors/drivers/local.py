@@ -10,12 +10,14 @@ from collections.abc import Collection, Mapping
 from concurrent.futures import Executor
 from pathlib import Path
 
-from executors.jobs import job_results, process_control, shim_client
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot, take_snapshot
 from executors.jobs.job_dir import JobDir, ProgramContext
-from executors.jobs.process_control import ProcessIdentity
-from executors.jobs.shim_client import ShimOrder
 from executors.machine import host
+from executors.process import control as process_control
+from executors.process import shim_client
+from executors.process.control import ProcessIdentity
+from executors.process.shim_client import ShimOrder
+from executors.results import collect
 from executors.threads import on_thread
 from statemachine.program_templates import Template
 
@@ -102,7 +104,7 @@ class LocalDriver:
         return await on_thread(self._disk, process_control.end_leftovers, folder, self.boot_id)
 
     async def collect(self, folder: Path, template: Template) -> None:
-        await on_thread(self._disk, job_results.end_leftovers, folder, self.boot_id)
+        await on_thread(self._disk, collect.end_leftovers, folder, self.boot_id)
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         return await on_thread(self._disk, take_snapshot, folder.path, folder.work, previous)
@@ -111,7 +113,7 @@ class LocalDriver:
         return None
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
-        return job_results.run_result_command(folder, template.result)
+        return collect.run_result_command(folder, template.result)
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
         await on_thread(self._disk, folder.clear, checkpoint=checkpoint)

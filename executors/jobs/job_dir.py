@@ -34,12 +34,13 @@ from urllib.parse import quote
 
 import msgspec
 
-from executors.jobs import checkpoint_archive, loose_json, output_patterns, process_control, templates
+from executors.jobs import checkpoint_archive, environment, output_patterns, templates
 from executors.jobs.checkpoint_archive import MAX_BYTES, SAVED, BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
-from executors.jobs.outcome import MAX_RESULT_BYTES
+from executors.process import control as process_control
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 from executors.storage.store import BlobStore, FileTooLarge
+from executors.text import lenient_json
 from executors.types import Progress
 from statemachine.errors import UNDECODABLE
 from statemachine.program_templates import Template
@@ -50,7 +51,7 @@ log = logging.getLogger(__name__)
 #: of new progress lines, only this many bytes are read: totals are cumulative, so the last line counts
 PROGRESS_WINDOW_BYTES = 64 * 1024
 
-_decode_progress = loose_json.decoder(Progress)
+_decode_progress = lenient_json.decoder(Progress)
 #: the count of a job whose progress lines cannot be used; it grows with them, so the job does not count as hung
 PROGRESS_BYTES = "progress_bytes"
 
@@ -146,7 +147,7 @@ class JobDir:
 
         Raises NotInstalled and OSError.
         """
-        private = templates.private_dirs(self.path).values() if template.private else ()
+        private = environment.private_dirs(self.path).values() if template.private else ()
         checkpoint = self._checkpoints / file_name(self.work)
         self.commit = process_control.create_job_dir(
             self.path, tuple(private), template.tree, checkpoint, template.leave_out
@@ -294,3 +295,6 @@ class Checkpoint:
         Raises OSError and BadCheckpoint.
         """
         checkpoint_archive.unpack(packed, self.path, digest)
+
+
+MAX_RESULT_BYTES = 4 * 1024 * 1024

@@ -13,9 +13,10 @@ from collections.abc import AsyncIterator, Collection
 from pathlib import Path
 from typing import Literal
 
-from executors.jobs import error_summary, terminal_text
+from executors.jobs import error_summary
 from executors.jobs.job_dir import file_name
 from executors.storage.file_copies import remove_tree
+from executors.text import terminal
 
 Stream = Literal["stdout", "stderr", "shim"]
 MAX_TAIL_BYTES = 1024 * 1024
@@ -122,7 +123,7 @@ def last_output(folder: Path, lines: int) -> str:
 
 def last_lines(folder: Path, stream: Stream, lines: int) -> str:
     """The last lines of one stream as a terminal shows them: without colours, redrawn lines in their last state."""
-    text = terminal_text.visible(tail_file(folder, stream, lines, MAX_LAST_BYTES))
+    text = terminal.visible(tail_file(folder, stream, lines, MAX_LAST_BYTES))
     return "\n".join(line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n"))
 
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 import regex
 
-from executors.jobs import terminal_text
+from executors.text import terminal
 from statemachine.program_templates import Template
 
 #: characters of a line that are matched
@@ -56,7 +56,7 @@ def _is_slow(pattern: str) -> bool:
 
 def lines(pattern: regex.Pattern[str], output: str) -> list[str]:
     """The lines of an output as people see them; as they were written for a pattern that names terminal codes."""
-    found = output.splitlines() if _CODE.search(pattern.pattern) else terminal_text.lines(output)
+    found = output.splitlines() if _CODE.search(pattern.pattern) else terminal.lines(output)
     return [line for line in found if not line.startswith(COMPLAINT)]
 
 

@@ -17,8 +17,9 @@ from pathlib import Path, PurePosixPath
 
 import regex
 
-from executors.jobs import engine_modes
-from executors.jobs.shim_client import ShimOrder
+from executors.engines import modes as engine_modes
+from executors.jobs.environment import job_environment
+from executors.process.shim_client import ShimOrder
 from statemachine.branch_settings import CONFIG
 from statemachine.commands.work import AddWork
 from statemachine.program_templates import OutputRule, Template
@@ -32,14 +33,6 @@ BUILT_IN = (
 WEIGHTS = "weights"
 #: programs that have scripts of a known project do what the loop needs; they run with that project's Python
 ADAPTERS = Path(__file__).parents[1] / "adapters"
-#: variables that limit the threads of numeric libraries
-THREADS = (
-    "OMP_NUM_THREADS",
-    "MKL_NUM_THREADS",
-    "OPENBLAS_NUM_THREADS",
-    "NUMEXPR_NUM_THREADS",
-    "VECLIB_MAXIMUM_THREADS",
-)
 
 #: the most named groups of a pattern; with the units of all rules they fit into the counts of a job
 MAX_GROUPS = 32
@@ -264,19 +257,8 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
         for one in _for_each(text, paths.inputs, work.params)
     )
     result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
-    threads = str(max(job.needs.cpu_slots, 1))
-    env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
-    env |= dict.fromkeys(THREADS, threads) | {"PYTHONUNBUFFERED": "1"}
-    if template.private:
-        env |= private_dirs(paths.job_dir)
-    env |= {name: fill(f"env {name}", text) for name, text in template.env.items()}
-    env |= {
-        "RINGRIFT_JOB_DIR": str(paths.job_dir),
-        "RINGRIFT_SPEC": str(paths.job_dir / "spec.json"),
-        "RINGRIFT_JOB_ID": job.job,
-        "RINGRIFT_FENCE": str(job.fence),
-        "CUDA_VISIBLE_DEVICES": ",".join(job.gpus),
-    }
+    variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
+    env = job_environment(job, paths.job_dir, inherited, variables, private=template.private)
     cwd = fill("cwd", template.cwd) if template.cwd else str(paths.job_dir)
     return ShimOrder(argv, env, cwd, template.nice, result=result)
 
@@ -289,19 +271,6 @@ def _for_each(text: str, inputs: Collection[str], params: Collection[str] = ()) 
     names = sorted(name for name in inputs if name.startswith(found[1]))
     names = names or [name for name in params if name == found[1]]
     return [text.replace(found[0], f"{{{name}{found[2]}}}") for name in names]
-
-
-def private_dirs(job_dir: Path) -> dict[str, str]:
-    """Variables that point programs to private directories of the job."""
-    home = job_dir / "home"
-    return {
-        "HOME": str(home),
-        "TMPDIR": str(job_dir / "tmp"),
-        "XDG_CACHE_HOME": str(home / ".cache"),
-        "XDG_CONFIG_HOME": str(home / ".config"),
-        "XDG_DATA_HOME": str(home / ".local/share"),
-        "XDG_STATE_HOME": str(home / ".local/state"),
-    }
 
 
 def _texts(template: Template) -> list[tuple[str, str]]:

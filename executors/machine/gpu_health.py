@@ -29,11 +29,11 @@ from urllib.parse import unquote
 import psutil
 from msgspec.structs import replace
 
-from executors.jobs import process_control
 from executors.machine import xids
 from executors.machine.gpu_driver import GpuReading
 from executors.machine.host import GIB
 from executors.machine.xids import DrainSpan
+from executors.process import control as process_control
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 from statemachine.types import Gpu

@@ -15,8 +15,8 @@ from typing import NamedTuple, Protocol
 
 import psutil
 
-from executors.jobs import shim
 from executors.machine import cgroups
+from executors.process import shim
 from statemachine.types import Gpu
 
 GIB = 1024**3

@@ -21,8 +21,8 @@ from typing import Any
 import httpx
 import msgspec
 
-from executors.jobs import textfiles
 from executors.machine.owner_hours import OwnerHours
+from executors.text import files as text_files
 from statemachine.errors import UNDECODABLE
 from statemachine.schema.peers import PREEMPTED
 
@@ -121,7 +121,7 @@ class PreemptionNotice:
         if self._file is None:
             return ""
         try:
-            text = textfiles.decode(await asyncio.to_thread(self._file.read_bytes), "replace")
+            text = text_files.decode(await asyncio.to_thread(self._file.read_bytes), "replace")
         except FileNotFoundError:
             return ""
         except OSError as error:

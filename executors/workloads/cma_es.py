@@ -18,8 +18,8 @@ import msgspec
 import numpy as np
 from cmaes import CatCMAwM
 
+from executors.engines.heuristic_weights import FILE
 from executors.jobs import search_messages
-from executors.jobs.heuristic_weights import FILE
 from executors.jobs.search_messages import Candidates, Question
 from executors.storage.durable_files import write_atomically
 from executors.workloads.contract import (

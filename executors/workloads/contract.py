@@ -13,8 +13,8 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
 
-from executors.jobs import loose_json
 from executors.storage.durable_files import write_atomically
+from executors.text import lenient_json
 
 EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_STOPPED = 0, 1, 2, 128 + signal.SIGTERM
 PROGRESS_EVERY_S = 0.5
@@ -134,13 +134,13 @@ class Job:
         if not force and self._reported_at is not None and now - self._reported_at < PROGRESS_EVERY_S:
             return
         self._reported_at = now
-        line = loose_json.dumps({"counts": counts, "total": self.total, "metrics": metrics or {}})
+        line = lenient_json.dumps({"counts": counts, "total": self.total, "metrics": metrics or {}})
         with (self.folder / "progress.jsonl").open("ab") as file:
             file.write(line + b"\n")
 
     def finish(self, result: Mapping[str, Any]) -> None:
         """Publish ``result.json`` whole: written beside its place, flushed to disk, then renamed."""
-        write_atomically(self.folder / "result.json", loose_json.dumps(result, indent=1))
+        write_atomically(self.folder / "result.json", lenient_json.dumps(result, indent=1))
 
 
 def run(main: Callable[[Sequence[str], StopSignal], int], arguments: Sequence[str] | None = None) -> NoReturn:

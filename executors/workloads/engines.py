@@ -8,7 +8,7 @@ from typing import Generic, Protocol, TypeVar
 
 import numpy as np
 
-from executors.jobs.engine_names import BASELINES, ENGINES
+from executors.engines.names import BASELINES, ENGINES
 from executors.workloads.game import Array, Game, S, State
 from executors.workloads.search import Evaluator, GumbelSearch, Network, softmax
 

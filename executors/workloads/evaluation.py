@@ -16,7 +16,7 @@ from pathlib import Path
 
 import numpy as np
 
-from executors.jobs.engine_names import BASELINES
+from executors.engines.names import BASELINES
 from executors.workloads import devices, games, players
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.engines import Engine, Heuristic, sample

@@ -6,7 +6,7 @@ from typing import Literal
 
 import numpy as np
 
-from executors.jobs.positions import EMPTY, OUTSIDE
+from executors.engines.positions import EMPTY, OUTSIDE
 from executors.workloads.boards import CONFIGS, board
 from executors.workloads.dropk import Drop, DropK
 from executors.workloads.game import Array

@@ -1,6 +1,6 @@
 """Answer people who play against a model: ``python -m executors.workloads.play CONFIG MODEL``.
 
-What it is asked and answers is in `executors.jobs.turns`. How far it searches follows from how fast it is here.
+What it is asked and answers is in `executors.engines.protocol`. How far it searches follows from how fast it is here.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
-from executors.jobs.turns import BadMove, Turn
+from executors.engines.protocol import BadMove, Turn
 from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
 from executors.workloads.dropk import Drop, DropK

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import numpy as np
 
-from executors.jobs import heuristic_weights
-from executors.jobs.engine_names import BASELINES, read_engine
+from executors.engines import heuristic_weights
+from executors.engines.names import BASELINES, read_engine
 from executors.workloads import devices, modelfile
 from executors.workloads.contract import WorkloadError, real, whole
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights

@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
-from executors.jobs import game_files
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
+from executors.game_records import importer
 from executors.workloads import games, selfplay, shards
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
 from executors.workloads.dropk import Drop, DropK
@@ -20,7 +20,7 @@ from executors.workloads.grid import LEAST_SHARE, Grid, shares
 
 def read(path: Path, number: int) -> list[Position]:
     """The positions of a game of a shard, counted from 1. Raises WorkloadError."""
-    found = game_files.shard(path)
+    found = importer.shard(path)
     if found is None:
         raise WorkloadError(
             "The file has no games of the built-in programs; [show] in ringrift.toml names a program that reads yours."

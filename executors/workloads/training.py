@@ -15,8 +15,8 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from executors.jobs import textfiles
 from executors.storage.durable_files import write_atomically
+from executors.text import files as text_files
 from executors.workloads import devices, games, net
 from executors.workloads.contract import (
     EXIT_OK,
@@ -246,8 +246,8 @@ def _purpose(chosen: argparse.Namespace, beginning: bytes, rows: int) -> str:
 
 def _listed(path: Path) -> list[Path]:
     try:
-        return [Path(line) for line in textfiles.read(path).splitlines() if line.strip()]
-    except (OSError, textfiles.BadText) as error:
+        return [Path(line) for line in text_files.read(path).splitlines() if line.strip()]
+    except (OSError, text_files.BadText) as error:
         raise WorkloadError(f"The list of data files {path} cannot be read: {error}.") from error
 
 

@@ -10,8 +10,8 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
-from executors.jobs import textfiles
 from executors.storage.packed_tree import leads_out
+from executors.text import files as text_files
 from ringrift_cluster.adoption import packing_rules
 from ringrift_cluster.adoption.project import BadProject
 
@@ -106,7 +106,7 @@ def _git(root: Path, *words: str, may_fail: bool = False) -> str:
 def _walked(root: Path) -> Iterator[str]:
     """The files of a folder without git. Of its .gitignore, the lines that name files or folders are followed."""
     file = root / ".gitignore"
-    lines = textfiles.read(file).splitlines() if file.is_file() else []
+    lines = text_files.read(file).splitlines() if file.is_file() else []
     patterns = [*STAY, ".git", *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!")]
 
     def stays(path: PurePosixPath) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path, PurePosixPath
 
 from msgspec import Struct
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from ringrift_cluster.adoption import secret_files
 from ringrift_cluster.adoption.project import BadProject
 
@@ -43,8 +43,8 @@ def read(root: Path) -> Rules:
     """Read the `.ringriftignore` of a checkout, if it has one. Raises BadProject."""
     file = root / FILE
     try:
-        lines = textfiles.read(file).splitlines() if file.exists() else []
-    except (OSError, textfiles.BadText) as error:
+        lines = text_files.read(file).splitlines() if file.exists() else []
+    except (OSError, text_files.BadText) as error:
         raise BadProject(f"{file} cannot be read: {error}") from error
     ignored: list[str] = []
     forced: set[str] = set()

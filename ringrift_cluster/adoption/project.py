@@ -49,8 +49,9 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from executors.jobs import templates, textfiles
-from executors.jobs.near_names import known_names, similar
+from executors.jobs import templates
+from executors.text import files as text_files
+from executors.text.suggestions import known_names, similar
 from ringrift_cluster.protocol.decoding import decode_setting
 from statemachine.game_configs import GameConfig
 from statemachine.program_templates import Template
@@ -305,8 +306,8 @@ def apart(found: Project, others: Collection[str], first: Path) -> Project:
 
 def _table(file: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(textfiles.read(file))
-    except (OSError, textfiles.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
+        return tomllib.loads(text_files.read(file))
+    except (OSError, text_files.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
         twice = "; write all fields of a table in one place, under its name" if "twice" in str(error) else ""
         raise BadProject(f"{file} cannot be read: {error}{twice}") from error
 

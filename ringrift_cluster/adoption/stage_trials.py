@@ -16,8 +16,8 @@ from executors.agent import shown_games
 from executors.agent.game_program import GameProgram
 from executors.agent.shown_games import NotShown
 from executors.agent.trial import Trial, TrialError
+from executors.engines.protocol import BadMove, NoTurn
 from executors.jobs.templates import ADAPTERS
-from executors.jobs.turns import BadMove, NoTurn
 from executors.machine.cgroups import usable_cores
 from executors.types import Progress, Report
 from ringrift_cluster.adoption.project import FILE, PLAY, SHOW, Project, ProjectStage

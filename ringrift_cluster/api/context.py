@@ -16,15 +16,15 @@ from typing import Protocol
 import httpx
 
 from executors.agent.orphans import NodeOrphans
+from executors.engines.positions import Position
+from executors.engines.protocol import Turn
 from executors.jobs.logs import Logs
-from executors.jobs.loss_files import LossFiles
-from executors.jobs.positions import Position
-from executors.jobs.turns import Turn
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu_health import Telemetry
 from executors.storage.limits import UploadLimiter
 from executors.storage.store import BlobStore
 from executors.storage.upload import UploadReceiver
+from executors.tracking.reader import LossFiles
 from executors.types import StorageStatus
 from ringrift_cluster import __version__
 from ringrift_cluster.api.authorizer import Authorizer

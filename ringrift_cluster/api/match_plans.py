@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from executors.jobs.near_names import nearest, similar
+from executors.text.suggestions import nearest, similar
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.players import Roster
 from ringrift_cluster.api.reads import page_of, read_state

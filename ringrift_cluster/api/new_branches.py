@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs.near_names import known_names
 from executors.jobs.templates import seed_of
+from executors.text.suggestions import known_names
 from ringrift_cluster.api import versions
 from ringrift_cluster.api.reads import unknown_config
 from ringrift_cluster.controllers import work_defaults

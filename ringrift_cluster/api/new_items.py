@@ -9,7 +9,7 @@ import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from executors.jobs import templates
-from executors.jobs.near_names import known_names
+from executors.text.suggestions import known_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.controllers import work_defaults

@@ -15,10 +15,10 @@ from collections.abc import Iterable
 from functools import cached_property
 from itertools import islice
 
-from executors.jobs import version_players
-from executors.jobs.engine_names import BASELINES, read_engine
-from executors.jobs.near_names import similar
-from executors.jobs.version_players import version_of
+from executors.engines import version_players
+from executors.engines.names import BASELINES, read_engine
+from executors.engines.version_players import version_of
+from executors.text.suggestions import similar
 from ringrift_cluster.api import versions
 from ringrift_cluster.api.reads import unknown_config
 from ringrift_cluster.config.settings_profiles import WORKLOADS

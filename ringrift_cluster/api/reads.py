@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from executors.jobs.near_names import known_names
+from executors.text.suggestions import known_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.protocol.base import Cursor, View
 from ringrift_cluster.protocol.problems import Problem

@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 
-from executors.jobs.near_names import similar
+from executors.text.suggestions import similar
 from ringrift_cluster.controllers.manager import POLICIES
 from statemachine import setting_texts
 from statemachine import settings as st

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from executors.jobs.version_players import version_of
+from executors.engines.version_players import version_of
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 from statemachine.project_versions import DIRTY, PROJECT, ProjectVersion, ProjectVersions, in_use

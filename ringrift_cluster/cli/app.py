@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from executors.jobs.near_names import similar
+from executors.text.suggestions import similar
 from ringrift_cluster import __version__
 from ringrift_cluster.cli.command import Command, Group
 from ringrift_cluster.old_clients import names as old_names

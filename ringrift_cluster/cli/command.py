@@ -16,7 +16,7 @@ from typing import Annotated, Any, TypeVar, get_args, get_origin
 import click
 from click.core import ParameterSource
 
-from executors.jobs.near_names import similar
+from executors.text.suggestions import similar
 
 F = TypeVar("F", bound=Callable[..., Any])
 

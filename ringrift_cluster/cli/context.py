@@ -18,7 +18,7 @@ import click
 from click.exceptions import Exit
 from msgspec import Struct
 
-from executors.jobs.near_names import known_names, nearest
+from executors.text.suggestions import known_names, nearest
 from ringrift_cluster.cli.command import Argument, Option
 from ringrift_cluster.cli.output import emit, print_text
 from ringrift_cluster.cli.table import Cells, Printable, Table
@@ -118,7 +118,7 @@ def name_and_value(text: str, option: str) -> tuple[str, str]:
 
 def number(text: str) -> float:
     """An argument that is a number, as people write them."""
-    from executors.jobs import numbers
+    from executors.text import numbers
 
     try:
         return float(numbers.value(text))
@@ -154,18 +154,18 @@ def read_text(value: str) -> str:
 
     Before a name that is no JSON the @ may be left out.
     """
-    from executors.jobs import textfiles
+    from executors.text import files as text_files
 
     if value != "-" and value[:1] != "@" and not {*'{["'}.intersection(value):
         value = f"@{value}"
     name = value[1:] if value.startswith("@") else "stdin" if value == "-" else "the text"
     try:
         if value == "-":
-            return textfiles.decode(sys.stdin.buffer.read())
+            return text_files.decode(sys.stdin.buffer.read())
         if value.startswith("@"):
-            return textfiles.read(Path(name).expanduser())
-        return textfiles.decode(os.fsencode(value))
-    except (OSError, textfiles.BadText) as error:
+            return text_files.read(Path(name).expanduser())
+        return text_files.decode(os.fsencode(value))
+    except (OSError, text_files.BadText) as error:
         raise fail(f"{name} cannot be read ({file_error(error)}).", EXIT_USAGE) from error
 
 
@@ -240,11 +240,11 @@ class CliCall:
         """A client; its errors end the command with a sentence and an exit code."""
         api, token, file, ca = self.api, self.token, self.secret_file, self.ca
         if file is not None:
-            from executors.jobs import textfiles
+            from executors.text import files as text_files
 
             try:
-                token = textfiles.read(file.expanduser()).strip()
-            except (OSError, textfiles.BadText) as error:
+                token = text_files.read(file.expanduser()).strip()
+            except (OSError, text_files.BadText) as error:
                 raise fail(f"the token file {file} cannot be read ({file_error(error)}).", EXIT_USAGE) from error
         if ca is not None:
             api = secured(api)

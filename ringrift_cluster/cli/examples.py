@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated
 
-from executors.jobs.near_names import nearest
+from executors.text.suggestions import nearest
 from ringrift_cluster.cli.command import Argument
 from ringrift_cluster.cli.context import EXIT_NOT_FOUND, Json, fail
 from ringrift_cluster.cli.output import emit, emit_bytes

@@ -10,7 +10,7 @@ import msgspec
 from click.exceptions import Exit
 from msgspec.structs import replace
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import (
     EXIT_NOT_FOUND,
@@ -80,7 +80,7 @@ def import_(
 
     try:
         found = hosts_file.read(file.expanduser().read_bytes(), file.name)
-    except (OSError, textfiles.BadText, hosts_file.BadHosts) as error:
+    except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
         raise fail(f"{file} cannot be imported: {file_error(error)}", EXIT_USAGE) from error
     known = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, 2)

@@ -22,7 +22,7 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.drivers.ssh.login import host_of
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from ringrift_cluster.cli.certs import files_of, issue_files, make_authority_files, read_pair, write_files
 from ringrift_cluster.cli.context import (
     EXIT_INTERRUPTED,
@@ -116,7 +116,7 @@ def _places(hosts: list[str], known: Path | None) -> list[NamedMachine]:
     if known is not None:
         try:
             found = hosts_file.read(known.expanduser().read_bytes(), known.name).machines
-        except (OSError, textfiles.BadText, hosts_file.BadHosts) as error:
+        except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
             raise ValueError(f"{known} cannot be read: {file_error(error)}") from error
         fleet = Fleet([MachineView(name, one, 0, "", "", "", False) for name, one in found.items()], [])
     places = [place_of(text, fleet) for text in hosts]

@@ -19,8 +19,9 @@ import msgspec
 from click.exceptions import Exit
 from msgspec import UNSET, structs
 
-from executors.jobs import program_env_file, textfiles
-from executors.jobs.near_names import similar
+from executors.jobs import secrets_file
+from executors.text import files as text_files
+from executors.text.suggestions import similar
 from ringrift_cluster.cli.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail, name_and_value
 from ringrift_cluster.cli.output import emit, print_text
 from ringrift_cluster.client import Client, ClientError
@@ -267,8 +268,8 @@ def files_of(given: list[str], node: str, ca: Path | None = None) -> dict[str, b
     found = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}
     if secrets := found.get("program_env_file"):
         try:
-            program_env_file.parse(textfiles.decode(secrets))
-        except textfiles.BadText as error:
+            secrets_file.parse(text_files.decode(secrets))
+        except text_files.BadText as error:
             raise ValueError(f"--file program_env_file={paths['program_env_file']}: {error}") from error
     return found
 

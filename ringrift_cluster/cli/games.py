@@ -10,7 +10,8 @@ from typing import Annotated
 import msgspec
 from click.exceptions import Exit
 
-from executors.jobs import game_files, positions
+from executors.engines import positions
+from executors.game_records import importer
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import (
     EXIT_NOT_FOUND,
@@ -164,12 +165,12 @@ def _add(
 ) -> AddedFile:
     with TemporaryDirectory(prefix="ringrift-games-") as folder:
         try:
-            found = game_files.read(file, config, rules, seen, Path(folder))
-        except game_files.Unknown as error:
+            found = importer.read(file, config, rules, seen, Path(folder))
+        except importer.Unknown as error:
             if not told:
                 return AddedFile(str(file), 0, reason=f"{error}; --games N says how many a file has")
-            found = game_files.GameFile(file, told, {})
-        except game_files.NoGames as error:
+            found = importer.GameFile(file, told, {})
+        except importer.NoGames as error:
             return AddedFile(str(file), 0, reason=str(error))
         if found.games and not client.add_games(found.path, config, found.games, name=file.name[-256:]).new:
             return AddedFile(str(file), 0, reason="the cluster has this file already")

@@ -9,11 +9,11 @@ from typing import Annotated
 
 import msgspec
 
-from executors.jobs import event_files
-from executors.jobs.event_files import Point
 from executors.jobs.job_dir import file_name
-from executors.jobs.loss_recorder import run_folder
 from executors.storage.durable_files import write_atomically
+from executors.tracking import tensorboard as event_files
+from executors.tracking.recorder import run_folder
+from executors.tracking.tensorboard import Point
 from executors.types import Curve
 from ringrift_cluster.cli.command import Option
 from ringrift_cluster.cli.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, Config, fail, note_unknown

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
-from executors.jobs.near_names import known_names
+from executors.text.suggestions import known_names
 from ringrift_cluster.cli.branch_rows import Branches, beside_parents, called
 from ringrift_cluster.cli.command import Argument
 from ringrift_cluster.cli.context import EXIT_NOT_FOUND, NO_CONFIGS, CliCall, fail

@@ -8,8 +8,8 @@ from typing import Annotated
 import click
 import msgspec
 
-from executors.jobs import positions
-from executors.jobs.turns import Turn
+from executors.engines import positions
+from executors.engines.protocol import Turn
 from ringrift_cluster.cli.command import Argument, Option
 from ringrift_cluster.cli.context import CliCall, Config
 from ringrift_cluster.cli.output import print_text

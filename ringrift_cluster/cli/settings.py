@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import EXIT_USAGE, CliCall, fail, name_and_value, read_text
 from ringrift_cluster.cli.output import outcome_line
@@ -72,9 +72,9 @@ def set_(
     if text.startswith("# "):
         text = text.partition("\n")[2]  # the heading that `settings get` prints
     try:
-        textfiles.parse_json(text)
+        text_files.parse_json(text)
         encoded = msgspec.Raw(msgspec.json.encode(msgspec.json.decode(text)))
-    except (textfiles.BadText, *UNDECODABLE) as error:
+    except (text_files.BadText, *UNDECODABLE) as error:
         raise fail(f"the value is not JSON: {error}.", EXIT_USAGE) from error
     done = call.client.change_setting(name, encoded, expected_version=expected_version, by=by)
     call.emit(done, outcome_line(f"{name} is set"))

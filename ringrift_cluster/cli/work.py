@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import msgspec
 from click.exceptions import Exit
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from ringrift_cluster.cli.command import Argument, Group, Option
 from ringrift_cluster.cli.context import (
     EXIT_NOT_FOUND,
@@ -153,7 +153,7 @@ def _input_of(text: str, config: str, client: Client) -> NewInput:
 def _items_of(file: str) -> list[NewWork]:
     """The items of a file. Tables saved as JSON have null for an empty cell, and 60.0 or "60" for 60."""
     try:
-        values = _cleaned(textfiles.parse_json_lines(read_text(file)))
+        values = _cleaned(text_files.parse_json_lines(read_text(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return decode_values(values, list[NewWork])
         whole = values[0]

@@ -12,8 +12,8 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.agent.trial import Trial, TrialError
-from executors.jobs import textfiles
 from executors.jobs.project_build import in_tree
+from executors.text import files as text_files
 from executors.types import Progress, Report
 from ringrift_cluster.adoption.code_versions import make
 from ringrift_cluster.adoption.project import BadProject
@@ -154,7 +154,7 @@ def _template(template: str, call: CliCall) -> Template:
         with call.connect() as client:
             raw = bytes(client.setting(f"template/{template}").value)
     try:
-        textfiles.parse_json(raw.decode())
+        text_files.parse_json(raw.decode())
         decoded = decode_setting("template/tried", raw.decode())
     except ValueError as error:
         raise fail(f"the template {template.lstrip('@')}: {error}.", EXIT_USAGE) from error

@@ -55,7 +55,7 @@ def _start(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **k
         unknown = next((name for name in kwargs if name not in known), None)
         if unknown is None:
             raise
-        from executors.jobs.near_names import known_names
+        from executors.text.suggestions import known_names
         from ringrift_cluster.old_clients.names import FIELDS
 
         near = known_names(unknown, known, FIELDS.get(unknown, ()))

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from pydantic import SecretStr
 
-from executors.jobs import textfiles
 from executors.storage.disk_errors import trouble_with
+from executors.text import files as text_files
 from ringrift_cluster.security.secret_text import clean_token
 from statemachine.state import State
 
@@ -154,12 +154,12 @@ def stored_id(data_dir: Path) -> str | None:
     """The node id in a data directory, from its first start. Raises SettingsError."""
     path = data_dir / NODE_ID_FILE
     try:
-        stored = textfiles.read(path).strip()
+        stored = text_files.read(path).strip()
     except FileNotFoundError:
         return None
     except OSError as error:
         raise SettingsError(f"The identity file {path} cannot be read: {trouble_with(path, error)}.") from error
-    except textfiles.BadText as error:
+    except text_files.BadText as error:
         raise SettingsError(f"The identity file {path} cannot be read: {error}.") from error
     if not NODE_ID.match(stored):
         raise SettingsError(f"The identity file {path} holds no node id; write the node's id into it.")
@@ -181,7 +181,7 @@ def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean
     if path is None:
         return None
     try:
-        text = read(textfiles.read(path))
+        text = read(text_files.read(path))
     except OSError as error:
         raise SettingsError(f"{name} {path} cannot be read ({trouble_with(path, error)}).") from error
     except ValueError as error:

@@ -33,10 +33,11 @@ from pydantic_settings import (
 )
 
 from executors.agent import object_store
-from executors.jobs import numbers, textfiles
 from executors.machine import gpu_grant
 from executors.machine.owner_hours import OwnerHours
 from executors.storage.disk_errors import trouble_with
+from executors.text import files as text_files
+from executors.text import numbers
 from ringrift_cluster.config.members import NODE_ID, SettingsError
 from ringrift_cluster.old_clients.variables import OTHER_VARIABLES
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
@@ -448,13 +449,13 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
     file: dict[str, Any] = {}
     if path is not None:
         try:
-            file = textfiles.parse_toml(textfiles.read(absolute_path(path)))
+            file = text_files.parse_toml(text_files.read(absolute_path(path)))
         except OSError as error:
             raise SettingsError(
                 f"The settings file {path} cannot be read ({trouble_with(path, error)});"
                 " check --config or RINGRIFT_CONFIG."
             ) from error
-        except textfiles.BadText as error:
+        except text_files.BadText as error:
             raise SettingsError(f"The settings file {path} is not valid TOML: {error}.") from error
         except ValueError as error:
             raise SettingsError(f"The settings file {path} cannot be found: {error}.") from error

@@ -6,9 +6,10 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from executors.jobs import engine_modes, templates
-from executors.jobs.near_names import known_names, similar
+from executors.engines import modes as engine_modes
+from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
+from executors.text.suggestions import known_names, similar
 from ringrift_cluster.controllers.work_items import taking
 from ringrift_cluster.old_clients.names import PARAMETERS
 from statemachine import heuristics, queries

@@ -22,7 +22,7 @@ from typing import BinaryIO
 import psutil
 
 from executors.backoff import Backoff
-from executors.jobs.process_control import SHIM_VARIABLE
+from executors.process.control import SHIM_VARIABLE
 from ringrift_cluster.config.node_settings import names_of_variables
 
 #: only a directory with this file is emptied by --fresh

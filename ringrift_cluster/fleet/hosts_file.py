@@ -17,7 +17,8 @@ from typing import Any
 import yaml
 
 from executors.drivers.ssh.address import PORT, read_login, split_address
-from executors.jobs import numbers, textfiles
+from executors.text import files as text_files
+from executors.text import numbers
 from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.fleet import inventory
 from statemachine.settings import Machine
@@ -119,7 +120,7 @@ _MEANS = {
     "status": "no node is expected there; `ready` says that one is",
 }
 #: typographic quotes are none to YAML
-_QUOTES = "".join(chr(one) for one, key in textfiles.KEYS.items() if key in ('"', "'"))
+_QUOTES = "".join(chr(one) for one, key in text_files.KEYS.items() if key in ('"', "'"))
 _YES = frozenset({"true", "yes", "on", "1", "y"})
 _NO = frozenset({"false", "no", "off", "0", "n"})
 #: what people write for nothing
@@ -212,7 +213,7 @@ def read(data: bytes, source: str) -> Hosts:
     """The machines of a file; `source` is its name. Raises BadHosts and textfiles.BadText."""
     if len(data) > MAX_BYTES:
         raise BadHosts(f"it has {len(data)} bytes; a file of hosts has {MAX_BYTES} at most")
-    text = _untabbed(textfiles.decode(data))
+    text = _untabbed(text_files.decode(data))
     if text.startswith("$ANSIBLE_VAULT"):
         raise BadHosts("it is encrypted; import what `ansible-vault view` shows of it")
     top = _parse(_BRACKETS.sub(r"'\1'", text))

@@ -20,9 +20,9 @@ from executors.agent.played_games import PlayedGames
 from executors.agent.service import StorageService
 from executors.agent.shown_games import NotShown, ShownGames
 from executors.agent.ssh_gateway import Gateway, SshOptions
-from executors.jobs.positions import Position
-from executors.jobs.state_db import StateDbError
-from executors.jobs.turns import NoTurn, Turn
+from executors.agent.state_db import StateDbError
+from executors.engines.positions import Position
+from executors.engines.protocol import NoTurn, Turn
 from executors.machine import cgroups, host
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu_grant import GpuGrant

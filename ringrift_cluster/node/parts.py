@@ -20,7 +20,7 @@ import httpx
 
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.ssh_gateway import Gateway
-from executors.jobs.state_db import StateDbError
+from executors.agent.state_db import StateDbError
 from executors.storage.disk_errors import trouble_behind
 from ringrift_cluster.api.context import Services, ShutdownOrder
 from ringrift_cluster.api.server import http_server

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from executors.jobs import process_control
+from executors.process import control as process_control
 from executors.storage.disk_errors import trouble_behind, trouble_with
 from ringrift_cluster.api.server import BACKLOG
 from ringrift_cluster.config.derived_config import NodeConfig

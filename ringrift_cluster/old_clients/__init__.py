@@ -21,5 +21,5 @@ Elsewhere, because packages that stand below this one need it, or because it is 
 | the root token in a variable for commands | `from_shell` in `ringrift_cluster/config/derived_config.py` |
 | files by which a shell completes commands | `answer_former` in `ringrift_cluster/cli/completion.py` |
 | the file of hosts | `ringrift_cluster/fleet/hosts_file.py` |
-| `ledger.sqlite` without its newer columns | `executors/jobs/state_db.py` |
+| `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

@@ -10,8 +10,8 @@ from typing import Any, TypeVar, get_args
 import msgspec
 from msgspec import Struct, inspect
 
-from executors.jobs import textfiles
-from executors.jobs.near_names import known_names
+from executors.text import files as text_files
+from executors.text.suggestions import known_names
 from ringrift_cluster.old_clients.names import FIELDS
 from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE
@@ -48,10 +48,10 @@ def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
         if isinstance(error.__cause__, msgspec.ValidationError) or len(raw) > MAX_EXPLAINED_BYTES:
             raise
         try:
-            textfiles.parse_json(textfiles.decode(raw))
-        except textfiles.BadText as found:
+            text_files.parse_json(text_files.decode(raw))
+        except text_files.BadText as found:
             raise Undecodable(f"JSON is malformed: {found}") from error
-        if textfiles.is_marked(raw):
+        if text_files.is_marked(raw):
             raise Undecodable("JSON begins with a byte order mark; save or send it as UTF-8 without one") from error
         raise
 

@@ -7,7 +7,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from executors.jobs.near_names import similar
+from executors.text.suggestions import similar
 from ringrift_cluster.old_clients import names
 from statemachine.schema.cluster import Event
 

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from executors.jobs.positions import Position
-from executors.jobs.turns import MAX_MOVES, Move, Turn
+from executors.engines.positions import Position
+from executors.engines.protocol import MAX_MOVES, Move, Turn
 from ringrift_cluster.protocol.base import Cursor, View
 from statemachine.types import Short
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from executors.jobs import numbers
+from executors.text import numbers
 from ringrift_cluster.protocol.base import as_text
 from ringrift_cluster.protocol.decoding import describe_error
 from ringrift_cluster.protocol.searches import Range

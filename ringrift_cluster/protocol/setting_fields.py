@@ -10,8 +10,9 @@ from typing import Any
 
 import msgspec
 
-from executors.jobs import numbers, templates
-from executors.jobs.near_names import known_names
+from executors.jobs import templates
+from executors.text import numbers
+from executors.text.suggestions import known_names
 from ringrift_cluster.protocol.base import as_text
 from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE

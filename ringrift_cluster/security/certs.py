@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec import Struct
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 
 _VOTER, _NODE = "urn:ringrift:voter:", "urn:ringrift:node:"
 #: so that a machine whose clock is a little behind accepts a new certificate
@@ -252,7 +252,7 @@ def format_hint(data: bytes) -> str:
     """Why a file with a certificate or key is no PEM file, as the end of a sentence; empty when unknown."""
     if data.startswith(b"\x30\x82"):
         return "; it is in binary form (DER), so convert it to PEM with openssl"
-    if b"-----BEGIN" not in data and "-----BEGIN" in textfiles.decode(data, "replace"):
+    if b"-----BEGIN" not in data and "-----BEGIN" in text_files.decode(data, "replace"):
         return "; it is saved in UTF-16, so save it as UTF-8"
     if b"\r" in data and b"\n" not in data:
         return "; its line ends are those of old Macs, so save it with others"

@@ -28,9 +28,10 @@ import psutil
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
 from executors.agent.reconcile import Capacity, LocalJob, Phase, plan, view_of
-from executors.jobs import process_control, shim, shim_client
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import boot_id
+from executors.process import control as process_control
+from executors.process import shim, shim_client
 from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer

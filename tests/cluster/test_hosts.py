@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 import pytest
 
-from executors.jobs import shim
+from executors.process import shim
 from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting

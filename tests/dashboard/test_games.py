@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from executors.agent.shown_games import NotShown
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from executors.jobs.event_files import Point
+from executors.tracking.tensorboard import Point
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import JoinPeer

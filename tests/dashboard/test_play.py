@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from executors.agent.game_program import GameProgram
-from executors.jobs.turns import Turn
+from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.program_templates import Template

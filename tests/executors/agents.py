@@ -10,8 +10,9 @@ from typing import Any
 
 from executors.agent.agent import Agent
 from executors.agent.context import AgentOptions
-from executors.jobs import process_control, shim
 from executors.machine.disk_floor import DiskFloor
+from executors.process import control as process_control
+from executors.process import shim
 from statemachine.program_templates import Template
 from statemachine.schema.jobs import Job
 from statemachine.settings import Timing

@@ -15,8 +15,8 @@ from executors.agent.context import AgentOptions
 from executors.agent.reconcile import Phase
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.drivers.ssh.login import SshTarget
-from executors.jobs import shim
 from executors.machine.disk_floor import DiskFloor
+from executors.process import shim
 from executors.storage.store import BlobStore
 from statemachine import settings
 from statemachine.commands.peers import JoinPeer

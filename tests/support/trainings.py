@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from executors.jobs.event_files import Point, beginning, encode
-from executors.jobs.loss_recorder import FOLDER, run_folder
+from executors.tracking.recorder import FOLDER, run_folder
+from executors.tracking.tensorboard import Point, beginning, encode
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.types import Output

@@ -11,7 +11,7 @@ from executors.agent.played_games import BUILT_IN
 from executors.agent.stage_programs import NoProgram, NotFetched, StageProgram, bring, find, with_version
 from executors.agent.steps.step import NotStarted, Prepared, hand_back
 from executors.agent.version_match import Side
-from executors.jobs import version_players
+from executors.engines import version_players
 from statemachine.models import model_of
 from statemachine.replica import ReplicaError
 from statemachine.state import State

@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from executors.agent.node_programs import TOLD_LEVEL
 from executors.agent.reconcile import Phase
+from executors.agent.state_db import StateDbError
 from executors.agent.steps.orders import Cancelled
 from executors.agent.steps.step import NotStarted, Prepared, hand_back
-from executors.jobs import program_env_file, templates
+from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
-from executors.jobs.shim_client import ShimOrder
-from executors.jobs.state_db import StateDbError
-from executors.jobs.textfiles import BadText
+from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import NotInstalled
+from executors.text.files import BadText
 from executors.threads import on_thread
 from statemachine.program_templates import Template
 from statemachine.queries import Assignment
@@ -91,7 +91,7 @@ async def start_program(runner: JobRunner, start: Prepared) -> None:
         raise NotStarted("infrastructure", f"its start could not be recorded: {error}") from error
     try:
         file = context.options.program_env_file
-        secrets = await on_thread(context.starts, program_env_file.read, file) if file is not None else {}
+        secrets = await on_thread(context.starts, secrets_file.read, file) if file is not None else {}
         process = await driver.start(path, start.order, lease_ends_s, secrets)
     except BadText as error:
         runner.release(str(error))  # the node tells it, and takes no work until then

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from executors.jobs.job_dir import JobDir
-from executors.jobs.progress_reader import ProgressReader
+from executors.results.progress import ProgressReader
 from executors.types import Progress
 from statemachine.program_templates import Template
 

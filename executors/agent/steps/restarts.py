@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from executors.agent.reconcile import Phase
+from executors.agent.runner.restart_policy import FailedProgram, NoRestart, ended_by_itself, restart_delay_s
+from executors.agent.state_db import StateDbError
 from executors.agent.steps.orders import Cancelled
 from executors.agent.steps.step import End, Prepared
-from executors.jobs import shim_client
-from executors.jobs.outcome import Failure
-from executors.jobs.restart_policy import FailedProgram, NoRestart, ended_by_itself, restart_delay_s
-from executors.jobs.state_db import StateDbError
+from executors.process import shim_client
+from executors.results.outcome import Failure
 from statemachine.commands.jobs import ReportJob, RestartJob
 from statemachine.errors import Done, Result
 from statemachine.schema.jobs import Actual, Desired

@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING
 from executors.agent.node_programs import TOLD_LEVEL
 from executors.agent.steps.orders import Cancelled
 from executors.agent.steps.step import End
-from executors.jobs import game_copies, game_files, job_results
+from executors.game_records import duplicates, importer
 from executors.jobs.job_dir import JobDir
-from executors.jobs.outcome import MAX_METRICS, Failure, Success
+from executors.results import collect as job_results
+from executors.results.outcome import MAX_METRICS, Failure, Success
 from executors.storage.store import BlobStore
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob
@@ -61,11 +62,11 @@ def verdict_on(runner: JobRunner) -> Success | Failure:
 
 async def refuse_repeated_games(runner: JobRunner, end: End) -> None:
     """Games that another item had already are no success."""
-    moves, work = end.success.metrics.get(game_copies.MOVES) if end.success else None, runner.assignment.work
+    moves, work = end.success.metrics.get(duplicates.MOVES) if end.success else None, runner.assignment.work
     if end.success is None or not moves:
         return
     with contextlib.suppress(ReplicaError):
-        if copied := await runner.context.read(lambda state: game_copies.played_before(state, work, moves)):
+        if copied := await runner.context.read(lambda state: duplicates.played_before(state, work, moves)):
             end.failed(Failure("no_output", copied, end.success.exit_code))
 
 
@@ -101,7 +102,7 @@ def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore,
         counts=success.counts,
         metrics=success.metrics,
         # A training reads as many of the newest files as have enough games.
-        outputs=game_files.shared(success.counts.get("games", 0), outputs),
+        outputs=importer.shared(success.counts.get("games", 0), outputs),
         match=success.match,
         stopped=success.stopped,
         exit_code=success.exit_code,

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from executors.agent.steps.orders import Cancelled
-from executors.jobs.outcome import Failure, Success
-from executors.jobs.shim_client import ShimOrder
+from executors.process.shim_client import ShimOrder
+from executors.results.outcome import Failure, Success
 from statemachine.commands.jobs import CompleteJob
 from statemachine.program_templates import Template
 

@@ -8,7 +8,7 @@ import shlex
 from dataclasses import dataclass
 from getopt import GetoptError, getopt
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 from statemachine.settings import Host
 
 #: a name or address, or either with a port; an IPv6 address with a port stands in brackets
@@ -41,7 +41,7 @@ def read_login(text: str, port: int = PORT) -> Login:
     if len(text) > MAX_CHARS:
         raise ValueError(f"{text[:40]!r} goes on for {len(text)} characters; write USER@ADDRESS:PORT")
     try:
-        words = shlex.split(text.translate(textfiles.KEYS))
+        words = shlex.split(text.translate(text_files.KEYS))
         # The options of ssh may stand before the address and behind it.
         before, rest = getopt(words[1:] if words[:1] == ["ssh"] else words, _OPTIONS)
         behind, command = getopt(rest[1:], _OPTIONS)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 
 if TYPE_CHECKING:
     import asyncssh
@@ -48,7 +48,7 @@ def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[Cl
     if data.startswith(b"PuTTY-User-Key-File"):
         raise ValueError(f"{path} is a key of PuTTY; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
-    return [textfiles.decode(data).encode() if textfiles.is_marked(data) else str(path)]
+    return [text_files.decode(data).encode() if text_files.is_marked(data) else str(path)]
 
 
 def ordered_keys(

@@ -24,9 +24,11 @@ from typing import TYPE_CHECKING, Any
 from executors.drivers.ssh import remote
 from executors.drivers.ssh.login import CONNECT_S, HostUnreachable, SshTarget, connection_errors, log_in, sentence_of
 from executors.drivers.ssh.remote import frames
-from executors.jobs import checkpoint_archive, checkpoint_snapshot, process_control, shim, tree_commit
+from executors.jobs import checkpoint_archive, checkpoint_snapshot
 from executors.machine import cgroups, host
 from executors.machine.host import Clock
+from executors.process import control as process_control
+from executors.process import shim, tree_commit
 from executors.storage import file_copies
 from executors.storage.limits import PeerBackoff, RateLimiter
 

@@ -24,15 +24,16 @@ from executors.drivers.ssh.files import FileTransfer, checked_output, named_outp
 from executors.drivers.ssh.login import HostUnreachable, SshTarget
 from executors.drivers.ssh.remote.files import PACKED, Superseded
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
-from executors.jobs import job_results, shim, templates
+from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
-from executors.jobs.job_dir import JobDir, ProgramContext, file_name
-from executors.jobs.job_results import NoResult
-from executors.jobs.outcome import MAX_RESULT_BYTES
-from executors.jobs.process_control import ProcessIdentity
-from executors.jobs.shim_client import ShimOrder
+from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, file_name
 from executors.machine import host
 from executors.machine.gpu_driver import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, unseen_gpu
+from executors.process import shim
+from executors.process.control import ProcessIdentity
+from executors.process.shim_client import ShimOrder
+from executors.results import collect
+from executors.results.collect import NoResult
 from executors.storage.file_copies import NotInstalled
 from executors.threads import on_thread
 from statemachine.program_templates import Template
@@ -263,7 +264,7 @@ class SshDriver:
                 "populate",
                 within_s=PACK_S,
                 name=folder.path.name,
-                private=list(templates.private_dirs(program.folder).values()) if template.private else [],
+                private=list(environment.private_dirs(program.folder).values()) if template.private else [],
                 tree=template.tree,
                 leave_out=list(template.leave_out),
                 checkpoint=file_name(folder.work),
@@ -421,7 +422,7 @@ class SshDriver:
             raise NoResult(str(error)) from error
 
     async def _ask(self, folder: Path, template: Template) -> bytes:
-        limit_s = job_results.RESULT_S
+        limit_s = collect.RESULT_S
         try:
             asked: dict[str, Any] = {"name": folder.name, "argv": list(template.result), "limit_s": limit_s}
             return bytes((await self._connection.call("ask", within_s=limit_s + PACK_S, **asked))["body"])

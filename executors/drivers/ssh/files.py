@@ -20,8 +20,8 @@ from weakref import WeakValueDictionary
 
 from executors.drivers.ssh.connection import RemoteError
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
-from executors.jobs import job_results, outcome
-from executors.jobs.outcome import decode_result
+from executors.results import collect, outcome
+from executors.results.outcome import decode_result
 from executors.storage.download import Download, Rest
 from executors.storage.limits import RateLimiter
 from executors.threads import on_thread
@@ -178,7 +178,7 @@ def _literal(path: str) -> str:
 
 
 def output_pattern(pattern: str) -> str:
-    return pattern if pattern.split("/")[0] in job_results.OTHER_DIRS else f"out/{pattern}"
+    return pattern if pattern.split("/")[0] in collect.OTHER_DIRS else f"out/{pattern}"
 
 
 def checked_output(path: str) -> str:

@@ -9,7 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from executors.jobs import textfiles
+from executors.text import files as text_files
 
 if TYPE_CHECKING:
     import asyncssh
@@ -59,7 +59,7 @@ class KnownHosts:
 
 def read(*paths: Path | None) -> KnownHosts:
     """Return the entries of files in any encoding. Raises OSError."""
-    texts = (textfiles.decode(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
+    texts = (text_files.decode(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
     return _parse("\n".join(texts))
 
 

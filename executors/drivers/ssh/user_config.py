@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from executors.drivers.ssh.address import PORT
-from executors.jobs import textfiles
+from executors.text import files as text_files
 
 if TYPE_CHECKING:
     import asyncssh
@@ -70,7 +70,7 @@ def resolve(address: str, port: int, user: str, config: Path | None) -> HostConf
             raise ValueError(f"{name!r} is not a valid host or user name; remove spaces and shell characters from it")
     if values := _ask_openssh(address, port, user, config):
         return _from_openssh(address, values)
-    text = _COMMENT.sub(r"\1", textfiles.decode(config.read_bytes(), "replace")) if config.exists() else ""
+    text = _COMMENT.sub(r"\1", text_files.decode(config.read_bytes(), "replace")) if config.exists() else ""
     return _with_asyncssh(address, port if port != PORT else (), user, text, config)
 
 

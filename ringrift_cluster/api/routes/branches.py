@@ -6,7 +6,7 @@ import asyncio
 
 from fastapi import APIRouter
 
-from executors.jobs.near_names import nearest
+from executors.text.suggestions import nearest
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
 from ringrift_cluster.api.new_branches import population_of, specs_of

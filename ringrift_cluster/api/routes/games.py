@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from executors.agent.played_games import TooManyPlayed
 from executors.agent.shown_games import NotShown, TooMany
-from executors.jobs import positions
-from executors.jobs.turns import BadMove, NoTurn
+from executors.engines import positions
+from executors.engines.protocol import BadMove, NoTurn
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request

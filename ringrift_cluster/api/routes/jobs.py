@@ -14,8 +14,8 @@ from msgspec import Meta, Struct
 from starlette.responses import StreamingResponse
 
 from executors.jobs.logs import Logs, NoLogs, Stream
-from executors.jobs.loss_files import curves
-from executors.jobs.loss_recorder import run_name
+from executors.tracking.reader import curves
+from executors.tracking.recorder import run_name
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import NODE, READ, STREAM, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import (

@@ -17,11 +17,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
-from executors.jobs import numbers
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.gpu_driver import GpuReading
 from executors.machine.gpu_health import Telemetry
 from executors.machine.host import Disk
+from executors.text import numbers
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.context import BOUNDS, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall

@@ -8,7 +8,7 @@ from itertools import islice
 
 from fastapi import APIRouter
 
-from executors.jobs import engine_modes
+from executors.engines import modes as engine_modes
 from executors.jobs.templates import board_of
 from ringrift_cluster.api.dependencies import READ, CurrentState, Query
 from ringrift_cluster.api.routing import ApiRoute

@@ -8,8 +8,8 @@ import msgspec
 from fastapi import APIRouter
 from msgspec.structs import replace
 
-from executors.jobs import heuristic_weights
-from executors.jobs.near_names import nearest
+from executors.engines import heuristic_weights
+from executors.text.suggestions import nearest
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_sentence

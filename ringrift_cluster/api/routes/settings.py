@@ -10,7 +10,7 @@ from msgspec import Raw
 
 from executors.drivers.ssh.address import address_of
 from executors.jobs import output_patterns, templates
-from executors.jobs.near_names import nearest
+from executors.text.suggestions import nearest
 from ringrift_cluster.api import setting_names, versions
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from executors.jobs import version_players
+from executors.engines import version_players
 from ringrift_cluster.controllers.evaluation.pairings import (
     LESS_URGENT,
     Pairing,

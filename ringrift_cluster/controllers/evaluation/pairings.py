@@ -8,7 +8,7 @@ from typing import TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.jobs import version_players
+from executors.engines import version_players
 from executors.jobs.templates import seed_of
 from ringrift_cluster.controllers.work_items import work_item
 from statemachine.commands.work import AddWork

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from executors.jobs import numbers
+from executors.text import numbers
 from ringrift_cluster.protocol.ranges import dimension, parse_range
 from statemachine.searches import problem_of
 from statemachine.types import Dimension

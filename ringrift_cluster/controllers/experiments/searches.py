@@ -11,8 +11,9 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import replace
 
-from executors.jobs import heuristic_weights, numbers
+from executors.engines import heuristic_weights
 from executors.jobs.search_messages import Candidates, Question, join, split
+from executors.text import numbers
 from ringrift_cluster.controllers.work_defaults import complete
 from statemachine import setting_texts
 from statemachine.commands import Command

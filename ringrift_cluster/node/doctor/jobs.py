@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from pathlib import Path
 
 from executors.agent.probe_jobs import ProbeError
-from executors.jobs import program_env_file
+from executors.jobs import secrets_file
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 
 #: parts of the standard library that are missing when Python was compiled without their C libraries
@@ -63,6 +63,6 @@ async def check_job(test_job: Awaitable[str], env_file: Path | None) -> DoctorCh
     except ProbeError as error:
         fix = next((fix for phrase, fix in JOB_FIXES.items() if phrase in str(error)), DEFAULT_JOB_FIX)
         return DoctorCheck("job", CheckStatus.FAILED, str(error), fix)
-    if problem := program_env_file.complaint(env_file):
+    if problem := secrets_file.complaint(env_file):
         return DoctorCheck("job", CheckStatus.FAILED, problem, f"correct {env_file}; the node needs no restart")
     return DoctorCheck("job", CheckStatus.OK, f"a test job ran with {version}")

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from executors.adapters import show_games
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
 
 
 def state(kind: str, size: int, **cells: dict[str, Any]) -> Made:

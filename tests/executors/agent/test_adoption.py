@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from executors.jobs import process_control
-from executors.jobs.state_db import StateDb
+from executors.agent.state_db import StateDb
 from executors.machine import host
+from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.queries import Assignment

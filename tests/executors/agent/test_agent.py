@@ -14,9 +14,9 @@ from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
 from executors.agent.job_runner import JobRunner
 from executors.agent.steps import results
-from executors.jobs import shim
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import HostClock
+from executors.process import shim
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import PlaceWork

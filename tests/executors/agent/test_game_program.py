@@ -10,7 +10,7 @@ import pytest
 
 from executors.agent import game_program
 from executors.agent.game_program import GameProgram
-from executors.jobs.turns import BadMove, NoTurn
+from executors.engines.protocol import BadMove, NoTurn
 from statemachine.program_templates import Template
 from tests.executors import sticks
 

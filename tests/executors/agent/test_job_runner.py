@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs import process_control
-from executors.jobs.state_db import StateDb, StateDbError
+from executors.agent.state_db import StateDb, StateDbError
 from executors.machine import host
+from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob, StopJob
 from statemachine.commands.work import CancelWork
 from statemachine.program_templates import Template

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.loss_files import LossFiles
+from executors.tracking.reader import LossFiles
 from tests.executors.agents import node, program, run
 from tests.executors.memory import eventually
 

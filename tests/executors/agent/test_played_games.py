@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from executors.agent.played_games import PROGRAMS, SPARE_S, PlayedGames, TooManyPlayed
-from executors.jobs.turns import BadMove, NoTurn
+from executors.engines.protocol import BadMove, NoTurn
 from tests.executors import sticks
 
 pytestmark = pytest.mark.anyio

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 
 from executors.agent import project_builds
-from executors.jobs import shim, version_players
+from executors.engines import version_players
 from executors.machine.disk_floor import DiskFloor
+from executors.process import shim
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
 from statemachine.commands.artifacts import RegisterArtifact

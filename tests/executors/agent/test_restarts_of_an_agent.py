@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from executors.jobs.state_db import StateDb
+from executors.agent.state_db import StateDb
 from executors.machine import host
 from statemachine.commands import decode_command
 from statemachine.commands.jobs import FailJob, RestartJob, StopJob

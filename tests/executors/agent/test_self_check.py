@@ -17,7 +17,8 @@ import pytest
 from executors.agent.probe_jobs import ProbeError, ProbeRunner
 from executors.agent.self_check import FAILURE_PREFIX, MAX_REASON_CHARS, run_test_job
 from executors.drivers.local import LocalDriver
-from executors.jobs import process_control, shim
+from executors.process import control as process_control
+from executors.process import shim
 from statemachine.alarms.current import alarms
 from statemachine.schema.work import WorkStatus
 from tests.executors import hosts

@@ -13,7 +13,7 @@ import pytest
 
 from executors.agent import shown_games
 from executors.agent.shown_games import BUILT_IN, PROGRAMS, WAITING, NotShown, ShownGames, TooMany
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
 
 GAME = (Position(board=(".",)),)
 

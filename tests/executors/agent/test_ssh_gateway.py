@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from executors.agent.ssh_gateway import Gateway, SshOptions
+from executors.agent.state_db import StateDbError
 from executors.drivers.ssh.connection import SshConnection
-from executors.jobs import shim
-from executors.jobs.state_db import StateDbError
+from executors.process import shim
 from statemachine import settings
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.jobs import Actual

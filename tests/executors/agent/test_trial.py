@@ -12,7 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from executors.agent.trial import Trial, TrialError
-from executors.jobs import heuristic_weights, process_control, shim
+from executors.engines import heuristic_weights
+from executors.process import control as process_control
+from executors.process import shim
 from executors.types import Report
 from statemachine import setting_texts
 from statemachine.program_templates import OutputRule, Template

@@ -12,7 +12,7 @@ import pytest
 
 from executors.agent import version_match
 from executors.agent.version_match import NotPlayed, Side, Stopped, opening, play_out, result_of, seatings
-from executors.jobs.turns import Turn
+from executors.engines.protocol import Turn
 from statemachine.program_templates import Template
 from tests.executors import sticks
 

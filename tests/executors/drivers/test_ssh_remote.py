@@ -27,9 +27,10 @@ from executors.drivers.ssh.remote.files import Superseded, WrongDigest
 from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
 from executors.drivers.ssh.remote.jobs import Jobs
 from executors.drivers.ssh.remote.server import HostServer
-from executors.jobs import process_control, shim
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.machine.gpu_driver import Scan
+from executors.process import control as process_control
+from executors.process import shim
 from executors.storage.limits import RateLimiter
 from statemachine.types import Gpu
 

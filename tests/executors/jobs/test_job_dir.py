@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs import process_control
 from executors.jobs.job_dir import PROGRESS_WINDOW_BYTES, JobDir, file_name, sweep_checkpoints
-from executors.jobs.progress_reader import ProgressReader
+from executors.process import control as process_control
+from executors.results.progress import ProgressReader
 from executors.storage.file_copies import link_or_copy, remove_tree
 from executors.types import Progress
 from statemachine.program_templates import Template

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs import shim
 from executors.machine import host
+from executors.process import shim
 
 
 def test_the_facts_of_this_machine_are_plausible(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.jobs.state_db import StateDb
+from executors.agent.state_db import StateDb
 from executors.storage.ownership import StoreOwnership
 from executors.storage.store import BlobStore, metadata_path
 from tests.executors.agent.test_node_facts import EAGER

@@ -10,13 +10,13 @@ import numpy as np
 import pytest
 import torch
 
-from executors.jobs.outcome import Failure, judge
+from executors.results.outcome import Failure, judge
 from executors.workloads import devices, evaluation, games, net, selfplay, training
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.modelfile import NetSpec
 from executors.workloads.window import Window
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
-from tests.executors.jobs.test_outcome import PLAIN, code, work
+from tests.executors.results.test_outcome import PLAIN, code, work
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 

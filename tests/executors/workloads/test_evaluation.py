@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from executors.jobs import heuristic_weights
+from executors.engines import heuristic_weights
 from executors.workloads import evaluation, games, init, players
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.evaluation import Openings, score, seatings

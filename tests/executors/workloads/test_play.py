@@ -8,8 +8,8 @@ import pytest
 
 from executors.agent.game_program import GameProgram
 from executors.agent.played_games import BUILT_IN
-from executors.jobs import positions
-from executors.jobs.turns import BadMove, NoTurn
+from executors.engines import positions
+from executors.engines.protocol import BadMove, NoTurn
 from executors.workloads import init
 from executors.workloads.contract import StopSignal
 

@@ -7,7 +7,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from executors.jobs import game_files, heuristic_weights
+from executors.engines import heuristic_weights
+from executors.game_records import importer
 from executors.workloads import games, players, selfplay, shards
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.dropk import DropK
@@ -177,4 +178,4 @@ def test_a_file_has_every_game_that_is_counted_however_long_the_openings_are(
     outputs = programs.result(tmp_path)["outputs"]
     assert sum(one["counts"]["games"] for one in outputs) == 200
     for one in outputs:
-        assert game_files.shard(tmp_path / "out" / one["path"]) == (key, one["counts"]["games"])
+        assert importer.shard(tmp_path / "out" / one["path"]) == (key, one["counts"]["games"])

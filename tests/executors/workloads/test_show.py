@@ -10,7 +10,7 @@ import pytest
 
 from executors.agent import shown_games
 from executors.agent.shown_games import NotShown
-from executors.jobs import positions
+from executors.engines import positions
 from executors.workloads import games, selfplay, show
 from executors.workloads.contract import StopSignal, WorkloadError
 

@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pytest
 
-from executors.jobs import engine_modes
+from executors.engines import modes as engine_modes
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.config.node_settings import names_of_variables
 from ringrift_cluster.config.settings_profiles import Profile, commands

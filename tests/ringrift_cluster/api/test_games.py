@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from executors.agent.shown_games import NotShown, TooMany
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
 from tests.support.memory_replica import MemoryReplica

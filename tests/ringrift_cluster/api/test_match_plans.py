@@ -8,7 +8,7 @@ import httpx
 import msgspec
 import pytest
 
-from executors.jobs import version_players
+from executors.engines import version_players
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.config.settings_profiles import templates
 from ringrift_cluster.controllers.evaluation.match_plans import play_plans

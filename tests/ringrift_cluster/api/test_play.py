@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from executors.agent.played_games import TooManyPlayed
-from executors.jobs.turns import BadMove, NoTurn, Turn
+from executors.engines.protocol import BadMove, NoTurn, Turn
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.games import Played
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG

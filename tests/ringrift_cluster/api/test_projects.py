@@ -9,7 +9,7 @@ from typing import Any
 import httpx
 import pytest
 
-from executors.jobs import version_players
+from executors.engines import version_players
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import proof
 from ringrift_cluster.api.context import Services

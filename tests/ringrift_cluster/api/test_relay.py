@@ -16,14 +16,14 @@ import pytest
 from click.testing import CliRunner
 from msgspec import Raw
 
+from executors.engines.positions import Position
+from executors.engines.protocol import Turn
 from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
-from executors.jobs.loss_recorder import LossRecorder, run_folder
-from executors.jobs.positions import Position
-from executors.jobs.turns import Turn
 from executors.machine.gpu_driver import GpuReading
 from executors.machine.gpu_health import Telemetry
 from executors.storage.store import BlobStore
+from executors.tracking.recorder import LossRecorder, run_folder
 from ringrift_cluster.api import trials
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer

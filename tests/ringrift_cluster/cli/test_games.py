@@ -7,7 +7,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from executors.jobs.positions import Position
+from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact

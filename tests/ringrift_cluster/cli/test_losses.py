@@ -7,8 +7,8 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from executors.jobs.event_files import Point
-from executors.jobs.loss_files import LossFiles
+from executors.tracking.reader import LossFiles
+from executors.tracking.tensorboard import Point
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from tests.support.feeding import Voter, services_of

@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from executors.agent.game_program import GameProgram
-from executors.jobs.turns import Turn
+from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app

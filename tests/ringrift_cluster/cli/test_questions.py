@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
+from executors.engines.positions import Position
+from executors.engines.protocol import Turn
 from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
-from executors.jobs.positions import Position
-from executors.jobs.turns import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.history import day_of

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from executors.jobs import engine_modes
+from executors.engines import modes as engine_modes
 from ringrift_cluster.adoption import project
 from ringrift_cluster.api.new_items import Notes, misfit
 from ringrift_cluster.config.settings_profiles import Profile

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 from msgspec import UNSET
 
-from executors.jobs.textfiles import BadText
+from executors.text.files import BadText
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.hosts_file import BadHosts
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready

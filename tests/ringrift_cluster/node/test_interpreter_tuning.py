@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from executors.jobs.outcome import ResultFile
+from executors.results.outcome import ResultFile
 from ringrift_cluster.node import interpreter_tuning
 from statemachine.commands.work import AddWork
 from statemachine.program_templates import Template

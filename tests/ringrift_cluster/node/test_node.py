@@ -22,8 +22,8 @@ import pytest
 
 from executors.agent.agent import Agent
 from executors.agent.heartbeat_sender import AgentRefused
+from executors.agent.state_db import StateDbError
 from executors.backoff import Backoff
-from executors.jobs.state_db import StateDbError
 from ringrift_cluster.api.context import ShutdownOrder
 from ringrift_cluster.client import Client
 from ringrift_cluster.config.derived_config import resolve

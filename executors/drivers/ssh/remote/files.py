@@ -13,7 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from executors.jobs import checkpoint_archive, process_control, shim
+from executors.jobs import checkpoint_archive
+from executors.process import control as process_control
+from executors.process import shim
 
 #: a packed checkpoint in a job's directory
 PACKED = "checkpoint.tar"

@@ -13,8 +13,10 @@ from typing import Any
 
 from executors.drivers.ssh.remote.files import HostDir, pack_checkpoint, sha256
 from executors.drivers.ssh.remote.frames import MAX_BODY_BYTES
-from executors.jobs import checkpoint_archive, checkpoint_snapshot, process_control, shim
-from executors.jobs.process_control import ProcessIdentity
+from executors.jobs import checkpoint_archive, checkpoint_snapshot
+from executors.process import control as process_control
+from executors.process import shim
+from executors.process.control import ProcessIdentity
 from executors.storage.file_copies import link_or_copy_input, remove_tree
 
 #: limits of one answer to `poll`: for each file, and for all together

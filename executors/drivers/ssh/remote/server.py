@@ -15,9 +15,10 @@ from typing import Any, BinaryIO
 from executors.drivers.ssh.remote.files import HostDir, InputFiles, Superseded, WrongDigest, delete_old_checkpoints
 from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
 from executors.drivers.ssh.remote.jobs import Jobs
-from executors.jobs import process_control, shim
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.machine import cgroups
+from executors.process import control as process_control
+from executors.process import shim
 from executors.storage.file_copies import NotInstalled
 
 #: the program ends after this time without a request, since a connection can be lost without notice

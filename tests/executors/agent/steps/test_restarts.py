@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from executors.jobs import process_control
 from executors.jobs.logs import Logs
 from executors.machine import host
+from executors.process import control as process_control
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, RestartJob, StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer

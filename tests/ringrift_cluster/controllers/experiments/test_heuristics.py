@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from executors.jobs import heuristic_weights
+from executors.engines import heuristic_weights
 from executors.jobs.search_messages import Question, join, split
 from executors.workloads.cma_es import answer
 from ringrift_cluster.controllers.experiments.heuristics import evaluation_of, try_weights

@@ -1,0 +1,1 @@
+"""Runs one job. `steps` holds the work before and after its program."""

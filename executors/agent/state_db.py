@@ -1,0 +1,205 @@
+"""SQLite record of the jobs on this machine, from which a restarted node process goes on.
+
+    attempt(job, fence)   written before the start, with the shim's process after it; between a failure and the
+                          restart, when that is due and the failure
+    meta(name)            schema, cluster, index (the highest acted on), incarnation
+
+The node process may be killed between any two statements. A power loss ends all jobs as well, so writes may stay in the
+page cache (synchronous=NORMAL keeps the file consistent). The file is `ledger.sqlite`, a name that earlier releases
+gave it and that must stay.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, NoReturn
+
+from executors.process import control as process_control
+from executors.process.control import ProcessIdentity
+from executors.storage.disk_errors import is_damage, trouble_with
+
+SCHEMA = 1
+
+_TABLES = """
+create table if not exists meta (name text primary key, value not null);
+create table if not exists attempt (
+    job text not null, fence integer not null,
+    assignment blob not null,
+    folder text not null,
+    boot_id text not null, pid integer not null default 0, ticks integer not null default 0,
+    started_at_s real not null default 0,
+    stop_cause text not null default '',
+    reported integer not null default 0,
+    primary key (job, fence)
+);
+"""
+#: columns that files of earlier releases do not have
+_LATER = {
+    "restarts": "integer not null default 0",
+    "due_s": "real not null default 0",
+    "failure": "blob not null default x''",
+}
+
+
+class StateDbError(Exception):
+    """The state database cannot be read or written; the text says what to do."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobRecord:
+    """One job. `assignment` is the encoded assignment it was started from; pid 0: the shim's process is not known."""
+
+    job: str
+    fence: int
+    assignment: bytes
+    folder: str
+    process: ProcessIdentity
+    started_at_s: float
+    stop_cause: str
+    reported: bool
+    #: restarts of its program, one that is waited for included
+    restarts: int
+    #: when the next restart is due; 0 when none is
+    due_s: float
+    #: the encoded failure before the last restart; empty when there was none
+    failure: bytes
+
+
+class StateDb:
+    """Each method is one short transaction, may be called from any thread, and may raise StateDbError."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._lock = threading.Lock()
+        try:
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            # It holds environment variables of templates. SQLite gives its other files the same mode.
+            process_control.private_file(path)
+            self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            self._db.execute("pragma journal_mode=wal")
+            self._db.execute("pragma synchronous=normal")
+            self._db.execute("pragma fullfsync=on")  # macOS: without it, a power failure can corrupt the file
+            self._db.executescript(_TABLES)
+            known = {row[1] for row in self._db.execute("pragma table_info(attempt)")}
+            for name, kind in _LATER.items():
+                if name not in known:
+                    self._db.execute(f"alter table attempt add column {name} {kind}")
+        except (sqlite3.Error, OSError) as error:
+            self._give_up("opened", error)
+        found = self._meta("schema") or SCHEMA
+        if found != SCHEMA:
+            self._db.close()
+            raise StateDbError(
+                f"the state database {path} has schema {found}, this release reads {SCHEMA}; "
+                "use the release that wrote it until its jobs have ended, or move the file away"
+            )
+        self._write("insert or ignore into meta values ('schema', ?)", SCHEMA)
+
+    def close(self) -> None:
+        with self._lock:
+            self._db.close()
+
+    @property
+    def index(self) -> int:
+        """The highest cluster index acted on."""
+        return self._meta("index")
+
+    def acted_on(self, index: int) -> None:
+        self._write(
+            "insert into meta values ('index', ?) on conflict (name) do update set value = max(value, excluded.value)",
+            index,
+        )
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster in which the node last ran; empty if it has run in none."""
+        rows = self._read("select value from meta where name = 'cluster'")
+        return str(rows[0][0]) if rows else ""
+
+    def belong_to(self, cluster_id: str) -> None:
+        """Forget the index when the node was moved to another cluster, whose indexes are others."""
+        if self.cluster_id != cluster_id:
+            self._write("insert or replace into meta values ('cluster', ?)", cluster_id)
+            self._write("delete from meta where name = ?", "index")
+
+    def next_incarnation(self, wall_ms: int) -> int:
+        """A number larger than every earlier one, also when the wall clock went back."""
+        chosen = max(self._meta("incarnation") + 1, wall_ms)
+        self._write("insert or replace into meta values ('incarnation', ?)", chosen)
+        return chosen
+
+    def intend(self, job: str, fence: int, assignment: bytes, folder: str, boot_id: str, at_s: float) -> None:
+        """Record a job before its start: if the node process dies now, the next one looks for what may have started.
+
+        A restart keeps the time of the first start and the last failure.
+        """
+        self._write(
+            "insert into attempt (job, fence, assignment, folder, boot_id, started_at_s) values (?, ?, ?, ?, ?, ?) "
+            "on conflict (job, fence) do update set assignment = excluded.assignment, folder = excluded.folder, "
+            "boot_id = excluded.boot_id, pid = 0, ticks = 0, stop_cause = '', reported = 0, due_s = 0",
+            job, fence, assignment, folder, boot_id, at_s,
+        )  # fmt: skip
+
+    def handle(self, job: str, fence: int, process: ProcessIdentity) -> None:
+        """Record the shim's process after the start."""
+        self._write(
+            "update attempt set pid = ?, ticks = ? where job = ? and fence = ?", process.pid, process.ticks, job, fence
+        )
+
+    def waits(self, job: str, fence: int, restarts: int, due_s: float, failure: bytes) -> None:
+        """Record that its program failed and starts again at `due_s`."""
+        self._write(
+            "update attempt set restarts = ?, due_s = ?, failure = ? where job = ? and fence = ?",
+            restarts, due_s, failure, job, fence,
+        )  # fmt: skip
+
+    def stopping(self, job: str, fence: int, cause: str) -> None:
+        """Record why it is being stopped, so that a later node process reports the same reason."""
+        self._write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
+
+    def reported(self, job: str, fence: int) -> None:
+        self._write("update attempt set reported = 1 where job = ? and fence = ?", job, fence)
+
+    def forget(self, job: str, fence: int) -> None:
+        self._write("delete from attempt where job = ? and fence = ?", job, fence)
+
+    def entries(self) -> list[JobRecord]:
+        rows = self._read(
+            "select job, fence, assignment, folder, boot_id, pid, ticks, started_at_s, stop_cause, reported, "
+            "restarts, due_s, failure from attempt order by fence"
+        )
+        return [
+            JobRecord(
+                r[0], r[1], r[2], r[3], ProcessIdentity(r[4], r[5], r[6]), r[7], r[8], bool(r[9]), r[10], r[11], r[12]
+            )
+            for r in rows
+        ]
+
+    def _meta(self, name: str) -> int:
+        rows = self._read("select value from meta where name = ?", name)
+        return int(rows[0][0]) if rows else 0
+
+    def _read(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
+        with self._lock:
+            try:
+                return self._db.execute(statement, values).fetchall()
+            except sqlite3.Error as error:
+                self._give_up("read", error)
+
+    def _write(self, statement: str, *values: object) -> None:
+        with self._lock:
+            try:
+                self._db.execute(statement, values)
+            except sqlite3.Error as error:
+                self._give_up("written", error)
+
+    def _give_up(self, undone: str, error: sqlite3.Error | OSError) -> NoReturn:
+        if is_damage(error):
+            raise StateDbError(
+                f"the state database {self._path} cannot be {undone}: {error}; move it away and start again"
+            ) from error
+        trouble = trouble_with(self._path, error)
+        raise StateDbError(f"the state database {self._path} cannot be {undone}: {trouble}") from trouble

@@ -1,0 +1,1 @@
+"""Game files: import, counting and duplicate detection."""

@@ -1,0 +1,50 @@
+"""The environment variables of a job's program."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+
+from statemachine.schema.jobs import Job
+
+#: variables that limit the threads of numeric libraries
+THREADS = (
+    "OMP_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "OPENBLAS_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "VECLIB_MAXIMUM_THREADS",
+)
+
+
+def private_dirs(job_dir: Path) -> dict[str, str]:
+    """Variables that point programs to private directories of the job."""
+    home = job_dir / "home"
+    return {
+        "HOME": str(home),
+        "TMPDIR": str(job_dir / "tmp"),
+        "XDG_CACHE_HOME": str(home / ".cache"),
+        "XDG_CONFIG_HOME": str(home / ".config"),
+        "XDG_DATA_HOME": str(home / ".local/share"),
+        "XDG_STATE_HOME": str(home / ".local/state"),
+    }
+
+
+def job_environment(
+    job: Job, job_dir: Path, inherited: Mapping[str, str], variables: Mapping[str, str], *, private: bool
+) -> dict[str, str]:
+    """Build the environment: the node's, overridden by the template's `variables`, then by the job's own."""
+    threads = str(max(job.needs.cpu_slots, 1))
+    env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
+    env |= dict.fromkeys(THREADS, threads) | {"PYTHONUNBUFFERED": "1"}
+    if private:
+        env |= private_dirs(job_dir)
+    env |= variables
+    env |= {
+        "RINGRIFT_JOB_DIR": str(job_dir),
+        "RINGRIFT_SPEC": str(job_dir / "spec.json"),
+        "RINGRIFT_JOB_ID": job.job,
+        "RINGRIFT_FENCE": str(job.fence),
+        "CUDA_VISIBLE_DEVICES": ",".join(job.gpus),
+    }
+    return env

@@ -1,0 +1,1 @@
+"""Parsers for text files, numbers and JSON, and suggestions for misspelled names."""

@@ -1,0 +1,1 @@
+"""Training metrics: parsing, recording and TensorBoard event files."""

@@ -1,0 +1,133 @@
+"""Whether a program that failed is started again, and after how long."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from executors.agent.runner.restart_policy import (
+    NEVER,
+    FailedProgram,
+    NoRestart,
+    after_restarts,
+    backoff_s,
+    ended_by_itself,
+    restart_delay_s,
+)
+from executors.process.shim_client import ExitRecord
+from statemachine.program_templates import Restart
+
+POLICY = Restart(attempts=3, on=("infrastructure", "cuda", "user"), delay_ms=1_000, cap_ms=3_000, jitter_percent=50)
+
+
+NOW = 1_000.0
+
+
+def failed(error_class: str = "cuda", **more: Any) -> FailedProgram:
+    return FailedProgram(
+        error_class, **({"restarts": 0, "by_itself": True, "gone": True, "lease_ends_s": NOW + 60} | more)
+    )
+
+
+TABLE = [
+    ("a class that may pass", POLICY, failed(), "1"),
+    ("a class the template names", POLICY, failed("user"), "1"),
+    ("a class it does not name", replace(POLICY, on=("cuda",)), failed("user"), "no restart after user"),
+    ("a policy of none", replace(POLICY, attempts=0), failed(), "asks for no restart"),
+    ("told to stop, or by its lease", POLICY, failed(by_itself=False), "told to end"),
+    ("with processes that are left", POLICY, failed(gone=False), "did not disappear"),
+    ("memory", POLICY, failed("oom"), "memory would run out again"),
+    ("somebody else's SIGTERM", POLICY, failed("preempted"), "needed for something else"),
+    ("its limit", POLICY, failed("timeout"), "its time is over"),
+    ("made nothing, or a verdict without its files", POLICY, failed("no_output"), "would make nothing again"),
+    ("lost", POLICY, failed("lost"), "no process of it is left"),
+    ("stopped", POLICY, failed("stopped"), "told to stop"),
+    ("the last start of its budget", POLICY, failed(restarts=2), "3"),
+    ("the budget is used up", POLICY, failed(restarts=3), "started again 3 times, as often as"),
+    ("its lease is over", POLICY, failed(lease_ends_s=NOW), "its lease is over"),
+    ("no time for another", POLICY, failed(limit_s=NOW + 1), "its time would be over"),
+    ("time for another", POLICY, failed(limit_s=NOW + 1.1), "1"),
+]
+
+
+@pytest.mark.parametrize(("policy", "what", "answer"), [row[1:] for row in TABLE], ids=[row[0] for row in TABLE])
+def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: str) -> None:
+    try:
+        found = f"{restart_delay_s(policy, what, NOW, 0.0):g}"
+    except NoRestart as reason:
+        found = str(reason)
+    assert answer in found
+
+
+@pytest.mark.parametrize(
+    ("restarts", "draw", "waits"),
+    [(0, 0.0, 1.0), (0, 0.5, 1.25), (1, 0.0, 2.0), (2, 0.0, 3.0), (3, 0.0, 3.0), (19, 0.9, 4.35)],
+)
+def test_a_wait_doubles_up_to_its_cap_and_then_comes_the_jitter(restarts: int, draw: float, waits: float) -> None:
+    assert backoff_s(POLICY, restarts, draw) == pytest.approx(waits)
+
+
+policies = st.builds(
+    Restart,
+    attempts=st.integers(0, 20),
+    on=st.lists(st.sampled_from(("infrastructure", "cuda", "user")), unique=True, min_size=1).map(tuple),
+    delay_ms=st.integers(0, 600_000),
+    cap_ms=st.integers(0, 600_000),
+    jitter_percent=st.integers(0, 100),
+)
+
+
+failures = st.builds(
+    FailedProgram,
+    error_class=st.sampled_from((*NEVER, "infrastructure", "cuda", "user", "poisoned", "hung")),
+    restarts=st.integers(0, 25),
+    by_itself=st.booleans(),
+    gone=st.booleans(),
+    lease_ends_s=st.floats(0, 2_000),
+    limit_s=st.one_of(st.just(0.0), st.floats(0, 5_000)),
+)
+
+
+@given(policy=policies, what=failures, now_s=st.floats(0, 2_000), draw=st.floats(0, 1, exclude_max=True))
+def test_a_restart_is_within_its_budget_its_bounds_its_lease_and_its_time(
+    policy: Restart, what: FailedProgram, now_s: float, draw: float
+) -> None:
+    try:
+        delay_s = restart_delay_s(policy, what, now_s, draw)
+    except NoRestart:
+        return
+    assert what.restarts < policy.attempts
+    assert what.error_class in policy.on
+    assert what.error_class not in NEVER
+    assert what.by_itself
+    assert what.gone
+    assert now_s < what.lease_ends_s
+    longest = policy.cap_ms * (1 + policy.jitter_percent / 100) / 1000
+    assert min(policy.delay_ms, policy.cap_ms) / 1000 <= delay_s <= longest
+    assert not what.limit_s or now_s + delay_s < what.limit_s
+
+
+@given(policy=policies)
+def test_no_program_is_started_again_more_often_than_its_template_allows(policy: Restart) -> None:
+    for restarts in range(policy.attempts):
+        assert restart_delay_s(policy, failed(policy.on[0], restarts=restarts), NOW - 1e6, 0.0) >= 0
+    with pytest.raises(NoRestart):
+        restart_delay_s(policy, failed(policy.on[0], restarts=policy.attempts), NOW - 1e6, 0.0)
+
+
+def test_who_ended_a_program_is_told_by_its_shim() -> None:
+    assert ended_by_itself(ExitRecord(1, 0, "exited"), "")
+    assert ended_by_itself(ExitRecord(127, 0, "spawn"), "")
+    assert ended_by_itself(None, ""), "whoever killed the shim told the program nothing"
+    assert not ended_by_itself(ExitRecord(1, 0, "exited"), "asked")
+    assert not any(ended_by_itself(ExitRecord(0, 15, cause), "") for cause in ("stop", "kill", "lease"))
+
+
+def test_the_last_words_say_how_many_restarts_came_before_them() -> None:
+    assert after_restarts(0, "it broke") == "it broke"
+    assert after_restarts(1, "it broke") == "after 1 restart on its node: it broke"
+    assert after_restarts(2, "it broke") == "after 2 restarts on its node: it broke"

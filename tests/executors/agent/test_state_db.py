@@ -1,0 +1,75 @@
+from __future__ import annotations
+
+import sqlite3
+from pathlib import Path
+
+import pytest
+
+from executors.agent.state_db import StateDb, StateDbError
+from executors.process.control import ProcessIdentity
+
+
+def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> None:
+    state_db = StateDb(tmp_path / "l")
+    state_db.intend("a.1", 5, b"assignment", "/j/a", "boot", 12.5)
+    state_db.intend("b.1", 6, b"other", "/j/b", "boot", 13.5)
+    state_db.handle("a.1", 5, ProcessIdentity("boot", 99, 1234))
+    state_db.stopping("a.1", 5, "timeout")
+    again = StateDb(tmp_path / "l")  # the first one is not closed: its process was killed
+    a, b = again.entries()
+    assert (a.job, a.fence, a.assignment, a.folder) == ("a.1", 5, b"assignment", "/j/a")
+    assert (a.process, a.started_at_s, a.stop_cause, a.reported) == (
+        ProcessIdentity("boot", 99, 1234),
+        12.5,
+        "timeout",
+        False,
+    )
+    assert b.process == ProcessIdentity("boot", 0, 0)
+    again.reported("a.1", 5)
+    again.forget("b.1", 6)
+    assert [(e.job, e.reported) for e in again.entries()] == [("a.1", True)]
+    again.close()
+    state_db.close()
+
+
+def test_the_index_acted_on_never_goes_back(tmp_path: Path) -> None:
+    state_db = StateDb(tmp_path / "l")
+    assert state_db.index == 0
+    state_db.acted_on(40)
+    state_db.acted_on(30)
+    assert state_db.index == 40
+    state_db.close()
+
+
+def test_the_index_begins_anew_in_another_cluster(tmp_path: Path) -> None:
+    state_db = StateDb(tmp_path / "l")
+    state_db.belong_to("one")
+    state_db.acted_on(40)
+    state_db.belong_to("one")
+    assert state_db.index == 40
+    state_db.belong_to("two")
+    assert state_db.index == 0
+    state_db.close()
+
+
+def test_an_incarnation_is_larger_than_the_last_one_also_when_the_clock_went_back(tmp_path: Path) -> None:
+    state_db = StateDb(tmp_path / "l")
+    assert state_db.next_incarnation(1000) == 1000
+    assert state_db.next_incarnation(10) == 1001
+    state_db.close()
+
+
+def test_a_ledger_of_another_schema_is_left_alone(tmp_path: Path) -> None:
+    StateDb(tmp_path / "l").close()
+    db = sqlite3.connect(tmp_path / "l")
+    db.execute("update meta set value = 99 where name = 'schema'")
+    db.commit()
+    db.close()
+    with pytest.raises(StateDbError, match="schema 99"):
+        StateDb(tmp_path / "l")
+
+
+def test_a_file_that_is_no_ledger_is_named(tmp_path: Path) -> None:
+    (tmp_path / "l").write_bytes(b"this is no database, it is a text of some length" * 100)
+    with pytest.raises(StateDbError, match="cannot be opened"):
+        StateDb(tmp_path / "l")

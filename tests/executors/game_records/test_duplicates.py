@@ -1,0 +1,68 @@
+"""Games that are copies of others, under other ids and times."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from executors.game_records.duplicates import MOVES, games_of, played_before
+from executors.process.shim_client import ExitRecord
+from executors.results.collect import NoResult, collect_result
+from executors.results.outcome import decode_result
+from statemachine.program_templates import OutputRule, Template
+from tests.support.state_machine import CONFIG, claimable, claimed, completed, given
+
+ENDED = ExitRecord(0, 0, "exited", 0.0, 0.0)
+RULE = OutputRule("*.jsonl", "games", "lines", "games", distinct="moves")
+
+
+def lines(path: Path, *games: int, day: int = 1) -> None:
+    rows = ({"id": n, "moves": [{"to": game, "timestamp": day, "moveId": n}]} for n, game in enumerate(games))
+    path.write_text("".join(f"{json.dumps(row)}\n" for row in rows))
+
+
+def test_equal_moves_are_equal_games_whatever_their_ids_and_times(tmp_path: Path) -> None:
+    lines(tmp_path / "a", 1, 2)
+    lines(tmp_path / "b", 1, 3, day=2)
+    ours, theirs = (list(games_of(tmp_path / name, "moves")) for name in "ab")
+    assert (ours[0] == theirs[0], ours[1] == theirs[1]) == (True, False)
+
+
+def test_the_moves_of_a_database_are_rows_of_their_game(tmp_path: Path) -> None:
+    with sqlite3.connect(tmp_path / "g.db") as database:
+        database.execute("CREATE TABLE moves (game, move)")
+        for game, move in (("x", '{"to": 1}'), ("y", '{"to": 1}'), ("x", "b2"), ("y", "b2"), ("z", None)):
+            database.execute("INSERT INTO moves VALUES (?, ?)", (game, move))
+    x, y, z = games_of(tmp_path / "g.db", "moves:game:move")
+    assert x == y != z
+
+
+def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
+    (tmp_path / "out").mkdir()
+    lines(tmp_path / "out/a.jsonl", 1, 2, 2)
+    lines(tmp_path / "out/b.jsonl", 2, 3)
+    raw = collect_result(tmp_path, Template(argv=("p",), outputs=(RULE,)), ENDED, "", bytes)
+    assert raw is not None
+    result = decode_result(raw)
+    assert result.counts == {"games": 3}
+    assert MOVES in result.metrics
+    wrong = Template(argv=("p",), outputs=(replace(RULE, distinct="turns"),))
+    with pytest.raises(NoResult, match="has no moves at 'turns'"):
+        collect_result(tmp_path, wrong, ENDED, "", bytes)
+
+
+def test_an_item_that_played_the_games_of_another_names_what_made_no_difference() -> None:
+    cluster = given(
+        claimable("s1", params={"seed": "1", "engine": "x"}), claimed("c"), completed("s1", metrics={MOVES: "f"})
+    )
+    cluster.do(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
+    second, other = cluster.state.work["s2"], cluster.state.work["s3"]
+    said = played_before(cluster.state, second, "f")
+    assert said == "its games are those of s1, move by move, and count once; seed made no difference to the program"
+    assert played_before(cluster.state, second, "e") == ""
+    assert played_before(cluster.state, other, "f") == ""
+    assert cluster.state.work["s1"].spec.config == CONFIG

@@ -1,0 +1,159 @@
+"""How many games a file has that was played elsewhere, and the counts of files that a program did not count."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from pathlib import Path
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from executors.game_records.importer import BROKEN, COPIES, EMPTY, OTHER, GameFile, NoGames, Unknown, read, shared
+from executors.workloads import shards
+from statemachine.program_templates import OutputRule
+from statemachine.types import Output
+from tests.support.state_machine import digest_of
+
+SQUARE = "square8_2p"
+#: of a template whose program writes lines that nobody else reads
+LINES = OutputRule("*.txt", "games", count="lines", unit="games")
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    (tmp_path / "copies").mkdir()
+    return tmp_path
+
+
+def look(path: Path, *rules: OutputRule, seen: set[bytes] | None = None, config: str = SQUARE) -> GameFile:
+    return read(path, config, rules, set() if seen is None else seen, path.parent / "copies")
+
+
+def game(*moves: int, board: str = "square8", **more: object) -> str:
+    return json.dumps({"game_id": "g", "board_type": board, "num_players": 2, "moves": [*moves], **more})
+
+
+def database(path: Path, *games: tuple[str, list[str]], wal: bool = False) -> sqlite3.Connection:
+    """Games by their board and moves, in tables as RingRift has them."""
+    made = sqlite3.connect(path)
+    made.execute(f"PRAGMA journal_mode={'WAL' if wal else 'DELETE'}")
+    made.execute("CREATE TABLE games (game_id TEXT, board_type TEXT, num_players INTEGER)")
+    made.execute("CREATE TABLE game_moves (game_id TEXT, move_json TEXT)")
+    for number, (board, moves) in enumerate(games):
+        made.execute("INSERT INTO games VALUES (?, ?, 2)", (f"{path.name}-{number}", board))
+        made.executemany("INSERT INTO game_moves VALUES (?, ?)", [(f"{path.name}-{number}", move) for move in moves])
+    made.commit()
+    return made
+
+
+def test_lines_that_are_no_games_of_the_config_are_left_out_and_counted_by_reason(folder: Path) -> None:
+    path = folder / "old.jsonl"
+    lines = [game(1, 2), game(1, 2, game_id="h"), game(3, board="hex8"), game(), '{"moves": [1', "[]", "", game(4)]
+    path.write_text("\n".join(lines))
+    found = look(path)
+    assert (found.games, found.left_out) == (2, {COPIES: 1, OTHER: 1, EMPTY: 1, BROKEN: 2})
+    assert found.path.read_text() == f"{lines[0]}\n{lines[-1]}\n"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+def test_lines_in_another_encoding_are_the_same_games(folder: Path, encoding: str, end: str) -> None:
+    path = folder / "old.jsonl"
+    plain = [game(1, by="Zoë"), game(2)]
+    path.write_bytes("".join(line + end for line in plain).encode(encoding))
+    found = look(path)
+    assert found.games == 2
+    assert found.path.read_bytes() == "".join(f"{line}\n" for line in plain).encode()
+
+
+def test_a_program_that_writes_lines_of_its_own_has_them_counted_as_its_template_says(folder: Path) -> None:
+    path = folder / "mine.txt"
+    path.write_text("e2e4 e7e5\ne2e4 e7e5\n\n")
+    assert look(path, LINES).games == 2
+    assert look(path).games == 0
+
+
+def test_a_database_counts_the_games_of_the_config_that_were_not_found_before(folder: Path) -> None:
+    one, other, seen = folder / "one.db", folder / "other.db", set[bytes]()
+    database(one, ("square8", ["1"]), ("square8", ["2"]), ("hex8", ["3"]), ("square8", [])).close()
+    database(other, ("square8", ["2"]), ("square8", ["4"])).close()
+    before = one.read_bytes()
+    found = look(one, seen=seen)
+    assert (found.path, found.games, found.left_out) == (one, 2, {OTHER: 1, EMPTY: 1})
+    assert look(other, seen=seen) == GameFile(other, 1, {COPIES: 1})
+    assert one.read_bytes() == before
+
+
+def test_games_that_a_database_has_in_its_log_are_taken_without_a_change_to_it(folder: Path) -> None:
+    path = folder / "live.db"
+    writer = database(path, ("square8", ["1"]), wal=True)
+    before = path.read_bytes()
+    found = look(path)
+    assert found.games == 1
+    assert path.read_bytes() == before
+    writer.close()
+    with sqlite3.connect(found.path) as copy:
+        assert copy.execute("SELECT count(*) FROM games").fetchone() == (1,)
+
+
+def test_the_table_and_the_condition_of_a_template_are_used(folder: Path) -> None:
+    path = folder / "mine.db"
+    made = sqlite3.connect(path)
+    made.execute("CREATE TABLE matches (state TEXT)")
+    made.executemany("INSERT INTO matches VALUES (?)", [("over",), ("over",), ("running",)])
+    made.commit()
+    made.close()
+    assert look(path, OutputRule("x.db", "games", count="rows:matches:state=over", unit="games")).games == 2
+    with pytest.raises(NoGames, match="no table 'games', only matches"):
+        look(path)
+
+
+def test_a_file_of_the_built_in_programs_is_read_without_a_rule(folder: Path) -> None:
+    path, number = folder / "games.npz", np.array([7, 7, 8, 9, 9])
+    none = np.zeros((5, 1))
+    shards.write(path, "tictactoe_2p", shards.Positions(none, none, none, none, number, number, number))
+    assert look(path, config="tictactoe_2p") == GameFile(path, 3, {})
+    assert look(path) == GameFile(path, 0, {OTHER: 3})
+
+
+@pytest.mark.parametrize(
+    ("content", "kind", "said"),
+    [
+        (b"", NoGames, "empty"),
+        (b" \n", NoGames, "empty"),
+        (b"\x80\x04\x00\x95", Unknown, "nothing says"),
+        (b"PK\x03\x04 torn", Unknown, "nothing says"),
+        (b"SQLite format 3\0" + b"x" * 200, NoGames, "cannot be counted"),
+    ],
+)
+def test_a_file_without_games_says_why(folder: Path, content: bytes, kind: type[Exception], said: str) -> None:
+    path = folder / "odd"
+    path.write_bytes(content)
+    with pytest.raises(kind, match=said):
+        look(path)
+
+
+def test_what_is_no_file_is_refused(folder: Path) -> None:
+    for path in (folder, folder / "none"):
+        with pytest.raises(NoGames, match="directory"):
+            look(path)
+
+
+FILE = st.tuples(st.sampled_from(["games", "stats"]), st.integers(0, 10**9), st.none() | st.integers(0, 50))
+
+
+@given(st.integers(0, 10**6), st.lists(FILE, max_size=9))
+def test_files_without_a_count_share_what_the_item_played(games: int, files: list[tuple[str, int, int | None]]) -> None:
+    made = [
+        Output(str(n), digest_of(str(n)), size, kind, {} if count is None else {"games": count})
+        for n, (kind, size, count) in enumerate(files)
+    ]
+    found = shared(games, made)
+    own = sum(one.counts.get("games", 0) for one in made if one.kind == "games")
+    counted = sum(one.counts.get("games", 0) for one in found if one.kind == "games")
+    shares = [one for one in made if one.kind == "games" and not one.counts and one.size_bytes]
+    assert counted == (max(games, own) if shares else own)
+    assert [one for one in found if one.kind != "games"] == [one for one in made if one.kind != "games"]

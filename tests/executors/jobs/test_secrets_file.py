@@ -1,0 +1,89 @@
+"""Secrets of programs: read from a file as people save it, and written nowhere."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from executors.agent.trial import Trial, TrialError
+from executors.jobs import secrets_file
+from executors.text.files import BadText
+from statemachine.schema.work import WorkStatus
+from tests.executors.agents import OPTIONS, node, program
+from tests.executors.memory import eventually
+
+CLEAN = "KEY=s3cret#1\nURL=https://example.org/?a=b\n"
+MEANT = {"KEY": "s3cret#1", "URL": "https://example.org/?a=b"}
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        CLEAN,
+        CLEAN.replace("\n", "\r\n"),
+        'export KEY="s3cret#1"\nexport URL="https://example.org/?a=b"',
+        "# keys\n\n  KEY = 's3cret#1'   # of the tracker\nURL = https://example.org/?a=b  \n",
+        "KEY=“s3cret#1”\nURL=‘https://example.org/?a=b’\n",
+    ],
+)
+def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, text: str, encoding: str) -> None:
+    path = tmp_path / "programs.env"
+    path.touch(mode=0o600)
+    path.write_bytes(text.encode(encoding))
+    assert secrets_file.read(path) == MEANT
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("KEY=hidden\nhidden\n", "line 2 is not"),
+        ("KEY: hidden\n", "line 1 is not"),
+        ('KEY="hidden\n', "line 1 is not"),
+        ("set KEY=hidden\n", "line 1 is not"),
+        ("RINGRIFT_AUTH_TOKEN=hidden\n", "take the line out"),
+        ("KEY=hidden" * 10_000, "more than 65536 bytes"),
+    ],
+)
+def test_what_cannot_be_meant_is_refused_without_a_word_of_it(tmp_path: Path, text: str, words: str) -> None:
+    path = tmp_path / "programs.env"
+    path.touch(mode=0o600)
+    path.write_text(text)
+    with pytest.raises(BadText, match=words) as raised:
+        secrets_file.read(path)
+    assert "hidden" not in str(raised.value)
+
+
+async def test_a_program_gets_the_secrets_of_its_node_and_no_file_does(tmp_path: Path) -> None:
+    code = """
+import json, os
+open("result.json", "w").write(json.dumps({"metrics": {"length": len(os.environ["KEY"])}}))
+"""
+    file = tmp_path / "programs.env"
+    file.touch(mode=0o600)
+    file.write_text("KEY=s3cret#1\n")
+
+    async with node(tmp_path / "node", options=replace(OPTIONS, program_env_file=file)) as one:
+        one.granted(program(code))
+        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        assert one.cluster.work("w").metrics == {"length": "8"}
+        written = [path for path in one.data_dir.rglob("*") if path.is_file()]
+        assert [path for path in written if b"s3cret" in path.read_bytes()] == []
+        assert "s3cret" not in str(one.cluster.commands)
+        file.chmod(0o644)
+        await eventually(lambda: "other users can read it" in one.cluster.state.peers["n1"].facts.not_ready)
+        file.chmod(0o600)
+        await eventually(lambda: not one.cluster.state.peers["n1"].facts.not_ready)
+
+
+def test_a_template_that_is_tried_on_a_node_gets_them_too(tmp_path: Path) -> None:
+    file = tmp_path / "programs.env"
+    file.touch(mode=0o600)
+    file.write_text("KEY=s3cret#1\n")
+    asks = program("import os; print(len(os.environ['KEY']), 'games')", summary="(?P<games>[0-9]+) games")
+    assert Trial(tmp_path / "a", asks, {}, {}, program_env_file=file).run().counts == {"games": 8}
+    file.chmod(0o640)
+    with pytest.raises(TrialError, match="other users can read it"):
+        Trial(tmp_path / "b", asks, {}, {}, program_env_file=file)

@@ -1,0 +1,95 @@
+"""What counts as a loss, in lines and rows as programs write them, and how their steps are counted."""
+
+from __future__ import annotations
+
+import json
+import time
+
+import pytest
+
+from executors.tracking import loss_parser
+from executors.tracking.loss_parser import LossReport, Steps
+
+
+@pytest.mark.parametrize(
+    ("line", "found", "counters"),
+    [
+        (
+            "2026-01-01 10:00 - INFO - Epoch [3/20], Train Loss: 0.7134, Val Loss: 0.8012, Policy Acc: 44.1%",
+            {"train_loss": 0.7134, "val_loss": 0.8012},
+            {"epoch": 3},
+        ),
+        ("TRAINING_SUMMARY: loss=0.7131 samples=9 epochs=3", {"loss": 0.7131}, {"sample": 9, "epoch": 3}),
+        ("{'loss': 0.5, 'learning_rate': 1e-5, 'epoch': 0.32}", {"loss": 0.5}, {}),
+        (
+            "step 12,345: loss 0,53 (policy 0,31, value 0,22)",
+            {"loss": 0.53, "policy_loss": 0.31, "value_loss": 0.22},
+            {"step": 12345},
+        ),
+        ("100/100 [====] - 3s 20ms/step - loss: 5.1e-01 - val_loss: .6", {"loss": 0.51, "val_loss": 0.6}, {}),
+        ("Training Net |#   | Loss_pi=1.23e+00, Loss_v=0.5", {"loss_pi": 1.23, "loss_v": 0.5}, {}),
+        ("loss tensor(0.7123, device='cuda:0')", {"loss": 0.7123}, {}),
+        (
+            "iter 100 losses: policy=0.31 value=0.22 total=0.53",
+            {"policy_loss": 0.31, "value_loss": 0.22, "total_loss": 0.53},
+            {"iteration": 100},
+        ),
+        ("loss=1,234", {"loss": 1.234}, {}),
+    ],
+)
+def test_losses_are_found_as_programs_print_them(line: str, found: dict[str, float], counters: dict[str, int]) -> None:
+    assert loss_parser.in_line(line) == LossReport(found, counters)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "value_loss_weight=1.0 loss_scale 4 loss_fn=2",
+        "wins 3 losses 2 total 5",
+        "saved ckpt-loss-0.53.pt",
+        "no loss yet",
+        "loss 5%",
+        "lossless 5",
+        "policy 0.3 value 0.2",
+        "",
+    ],
+)
+def test_other_lines_have_none(line: str) -> None:
+    assert loss_parser.in_line(line) is None
+
+
+@pytest.mark.parametrize(
+    ("row", "found"),
+    [
+        (
+            '{"counts": {"steps": 5}, "total": {"steps": 9}, "metrics": {"loss": "0.5", "constant_loss": "2"}}',
+            {"loss": 0.5},
+        ),
+        ('{"tag": "loss/policy", "value": 0.3, "step": 5}', {"loss/policy": 0.3}),
+        ('{"losses": {"policy": 0.3, "total": 1}, "step": "5"}', {"policy_loss": 0.3, "total_loss": 1.0}),
+        (
+            '{"step": 5, "Val Loss": 1e400, "loss": null, "other_loss": "n/a", "best loss": true}',
+            {"val_loss": float("inf")},
+        ),
+    ],
+)
+def test_rows_of_files_are_understood(row: str, found: dict[str, float]) -> None:
+    assert loss_parser.in_row(json.loads(row)) == LossReport(found, {"step": 5})
+
+
+def test_steps_only_grow() -> None:
+    within_epochs = Steps()
+    told = [{"step": n, "epoch": epoch} for epoch in (1, 2) for n in (100, 200, 300)]
+    assert [within_epochs.next(one) for one in told] == [100, 200, 300, 400, 500, 600]
+    assert within_epochs.next({"epoch": 2}) == 600
+    uncounted = Steps()
+    assert [uncounted.next({}) for _ in range(3)] == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    "line", ["loss" * 300, "a/" * 400 + "loss", "total loss " * 100, "policy value " * 80 + "loss"]
+)
+def test_a_long_line_takes_no_time(line: str) -> None:
+    began = time.process_time()
+    loss_parser.in_line(line * 100)
+    assert time.process_time() - began < 0.5

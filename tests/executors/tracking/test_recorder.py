@@ -1,0 +1,168 @@
+"""The losses of a running program: read from what it writes and prints, kept over restarts, thinned when it is long."""
+
+from __future__ import annotations
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from executors.tracking import reader
+from executors.tracking import recorder as loss_recorder
+from executors.tracking.reader import LossFiles, curves
+from executors.tracking.recorder import LossRecorder, run_folder, run_name
+from executors.tracking.tensorboard import Point
+from statemachine.program_templates import Template
+from tests.executors.tracking.test_tensorboard import records
+
+CONFIG, WORK = "hex8_2p", "training-hex8_2p-g12-0"
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    made = tmp_path / "jobs" / f"{WORK}.1-7"
+    (made / "out").mkdir(parents=True)
+    return made
+
+
+def recorder(folder: Path, template: Template | None = None) -> LossRecorder:
+    return LossRecorder(folder, run_folder(folder.parents[1] / "losses", CONFIG, WORK), template)
+
+
+def kept(folder: Path) -> list[tuple[int, dict[str, float]]]:
+    return [(point.step, dict(point.values)) for point in LossFiles(folder.parents[1]).points(CONFIG, WORK)]
+
+
+def add(path: Path, text: str) -> None:
+    with path.open("a") as file:
+        file.write(text)
+
+
+def test_people_recognise_a_run_by_its_name() -> None:
+    assert run_name(CONFIG, WORK) == "g12"
+    assert run_name(CONFIG, "training-hex8_2p-g12-3") == "g12-3"
+    assert run_name(CONFIG, "my own/one") == "my%20own%2Fone"
+    assert run_folder(Path("data"), "..", "..") == Path("data/%2E./%2E.")
+
+
+def test_printed_losses_are_kept_while_the_program_runs(folder: Path) -> None:
+    one = recorder(folder)
+    one.look(1000)
+    assert kept(folder) == []
+    add(folder / "stderr.log", "Epoch [1/3], Train Loss: 0.5\nEpoch [2/3], Train Lo")
+    one.look(1003)
+    assert kept(folder) == [(1, {"train_loss": 0.5})]
+    add(folder / "stderr.log", "ss: 0.25\nEpoch [3/3], Train Loss: 0.125")
+    one.look(1006)
+    assert kept(folder)[1:] == [(2, {"train_loss": 0.25})]
+    one.look(1009, ended=True)
+    assert kept(folder)[2:] == [(3, {"train_loss": 0.125})]
+
+
+def test_the_next_process_of_a_node_goes_on_and_mends_what_the_last_one_left(folder: Path) -> None:
+    add(folder / "stdout.log", "step 1 loss 0.5\n")
+    recorder(folder).look(1000)
+    (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
+    with file.open("ab") as torn:
+        torn.write(b"\x20\0\0")
+    add(folder / "stdout.log", "step 2 loss 0.25\n")
+    recorder(folder).look(1010)
+    assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.25})]
+    assert len(list(records(file.read_bytes()))) == 3
+
+
+def test_files_are_read_as_well_and_count_before_what_is_printed(folder: Path) -> None:
+    add(folder / "stdout.log", "loss 0.9\n")
+    add(folder / "out" / "history.csv", "epoch;train_loss;accuracy\n1;0,5;0,3\n")
+    add(folder / "out" / "metrics.jsonl", '{"step": 1, "value_loss": 0.25}\nnonsense loss\n[]\n')
+    add(folder / "out" / "games.csv", "white,black\n1,0\n")
+    one = recorder(folder)
+    one.look(1000)
+    add(folder / "out" / "history.csv", "2;0,25;0,4\n")
+    add(folder / "stdout.log", "epoch 2: train_loss 0.25\n")
+    one.look(1003)
+    found = curves(LossFiles(folder.parents[1]).points(CONFIG, WORK), 10)
+    assert {name: curve.values for name, curve in found.items()} == {
+        "loss": [0.9],
+        "train_loss": [0.5, 0.25],
+        "value_loss": [0.25],
+    }
+
+
+def test_the_named_groups_of_a_template_are_losses_that_no_word_of_the_program_tells(folder: Path) -> None:
+    add(folder / "stdout.log", "@ 40 > 0.5 | 0.25\n")
+    template = Template(argv=("x",), progress=r"@ (?P<steps>\d+) > (?P<policy_loss>\S+) \| (?P<value_loss>\S+)")
+    recorder(folder, template).look(1000)
+    assert kept(folder) == [(40, {"policy_loss": 0.5, "value_loss": 0.25})]
+
+
+def test_a_long_training_keeps_ever_fewer_reports_and_always_its_last(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(loss_recorder, "KEPT", 8)
+    one = recorder(folder)
+    for start in range(0, 1000, 100):
+        lines = [json.dumps({"counts": {"steps": n}, "metrics": {"loss": n}}) for n in range(start, start + 100)]
+        add(folder / "progress.jsonl", "\n".join(lines) + "\n")
+        one.look(1000 + start)
+    one.look(3000, ended=True)
+    steps = [step for step, _ in kept(folder)]
+    assert steps[:12] == [0, 1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14]
+    assert steps[-1] == 999
+    assert len(steps) < 50
+
+
+def test_an_answer_has_so_many_points_evenly_over_the_steps() -> None:
+    points = [Point(step, 1000.0 + step, {"loss": float(step)}) for step in [*range(100), *range(100, 10_000, 100)]]
+    (curve,) = curves(points, 11).values()
+    assert curve.steps == [0, *range(900, 9000, 1000), 9900][: len(curve.steps)]
+    assert len(curve.steps) <= 11
+    assert curve.seconds == curve.steps
+    many = [Point(1, 0.0, {f"loss{n}": 0.5 for n in range(99)})]
+    assert len(curves(many, 5)) == reader.CURVES
+
+
+def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -> None:
+    add(folder / "stdout.log", "".join(f"step {n} loss 0.5\n" for n in range(1, 6)))
+    recorder(folder).look(1000, ended=True)
+    again = folder.with_name(folder.name + ".1")
+    again.mkdir()
+    add(again / "stdout.log", "step 4 loss 0.25\n")
+    recorder(again).look(2000, ended=True)
+    assert kept(folder) == [(1, {"loss": 0.5}), (2, {"loss": 0.5}), (3, {"loss": 0.5}), (4, {"loss": 0.25})]
+
+
+def test_a_node_remembers_so_many_trainings(tmp_path: Path) -> None:
+    for number in range(5):
+        (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)
+    loss_recorder.forget_oldest(tmp_path, 2)
+    assert sorted(path.name for path in tmp_path.glob("*/*")) == ["g3", "g4"]
+
+
+def test_the_first_loss_of_a_training_prunes_the_oldest_runs(folder: Path) -> None:
+    runs = folder.parents[1] / "losses" / CONFIG
+    for number in range(loss_recorder.RUNS):
+        (runs / f"old{number}").mkdir(parents=True)
+        os.utime(runs / f"old{number}", (1_000 + number, 1_000 + number))
+    add(folder / "stdout.log", "loss 0.5\n")
+    recorder(folder).look(1000)
+    assert {path.name for path in runs.iterdir()} == {"g12", *(f"old{n}" for n in range(1, loss_recorder.RUNS))}
+
+
+def test_old_files_are_mended_one_after_another(folder: Path) -> None:
+    add(folder / "stdout.log", "loss 0.5\nloss 0.25\n")
+    recorder(folder).look(1000)
+    (file,) = run_folder(folder.parents[1] / "losses", CONFIG, WORK).iterdir()
+    data = bytearray(whole := file.read_bytes())
+    data[-1] ^= 1
+    file.write_bytes(data)
+    now_ms = int(file.stat().st_mtime * 1000)
+    steps = loss_recorder.mending(folder.parents[1] / "losses", lambda: now_ms)
+    for _ in range(3):
+        next(steps)
+    assert file.read_bytes() == data
+    now_ms += 2 * 3_600_000
+    for _ in range(3):
+        next(steps)
+    assert file.read_bytes() == whole[: len(file.read_bytes())] != data
