@@ -14,22 +14,11 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from statemachine import (
-    artifacts,
-    branches,
-    cluster,
-    jobs,
-    models,
-    orphans,
-    peers,
-    populations,
-    removals,
-    reproductions,
-    searches,
-    tokens,
-    work,
-)
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL as SUPPORTED_FEATURE_LEVEL
+from statemachine.artifacts import orphans, removals
+from statemachine.artifacts import registry as artifact_registry
+from statemachine.cluster import control as cluster_control
+from statemachine.cluster import tokens
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL as SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
@@ -82,10 +71,16 @@ from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import ENTRY_FORMAT, Entry, decode_entry
 from statemachine.errors import Code, Done, Halt, Refused, Rejected, Result
-from statemachine.matches import gauntlets, plans
+from statemachine.evaluation import gauntlets, matches, plans
+from statemachine.experiments import branches, populations, searches
+from statemachine.jobs import lifecycle as job_lifecycle
+from statemachine.models import registry as model_registry
+from statemachine.models import reproductions
+from statemachine.nodes import peers
 from statemachine.schema.cluster import VOTERS_KEY, Voters
 from statemachine.state import State, Txn
 from statemachine.types import VoterInfo
+from statemachine.work import queue as work_queue
 
 Handler = Callable[[Txn, Any], Any]
 
@@ -97,57 +92,57 @@ HANDLERS: dict[type[Struct], Handler] = {
     DrainPeer: peers.drain,
     DrainGpu: peers.drain_gpu,
     RemovePeer: peers.remove,
-    AddWork: work.add,
-    AddWork2: work.add_chained,
-    AddWork3: work.add_with_window,
-    ClaimWork: work.claim,
-    PlaceWork: work.place,
-    CancelWork: work.cancel,
-    RetryWork: work.retry,
-    ReportJob: jobs.report,
-    SaveCheckpoint: jobs.save,
-    ReportCheckpointProblem: jobs.report_checkpoint_problem,
-    RestartJob: jobs.restart,
-    RenewJobs: jobs.renew,
-    CompleteJob: jobs.complete,
-    FailJob: jobs.fail,
-    ReleaseJob: jobs.release,
-    StopJob: jobs.stop,
-    AddHolder: artifacts.add_holder,
-    DropHolder: artifacts.drop_holder,
-    ReleaseHolder: artifacts.release_holder,
-    DoubtHolder: artifacts.doubt_holder,
-    RequestSync: artifacts.request_sync,
-    RegisterArtifact: artifacts.register,
-    AddGames: artifacts.add_games,
+    AddWork: work_queue.add,
+    AddWork2: work_queue.add_chained,
+    AddWork3: work_queue.add_with_window,
+    ClaimWork: work_queue.claim,
+    PlaceWork: work_queue.place,
+    CancelWork: work_queue.cancel,
+    RetryWork: work_queue.retry,
+    ReportJob: job_lifecycle.report,
+    SaveCheckpoint: job_lifecycle.save,
+    ReportCheckpointProblem: job_lifecycle.report_checkpoint_problem,
+    RestartJob: job_lifecycle.restart,
+    RenewJobs: job_lifecycle.renew,
+    CompleteJob: job_lifecycle.complete,
+    FailJob: job_lifecycle.fail,
+    ReleaseJob: job_lifecycle.release,
+    StopJob: job_lifecycle.stop,
+    AddHolder: artifact_registry.add_holder,
+    DropHolder: artifact_registry.drop_holder,
+    ReleaseHolder: artifact_registry.release_holder,
+    DoubtHolder: artifact_registry.doubt_holder,
+    RequestSync: artifact_registry.request_sync,
+    RegisterArtifact: artifact_registry.register,
+    AddGames: artifact_registry.add_games,
     ReportOrphans: orphans.report,
     RegisterOrphan: orphans.register,
-    ForgetArtifact: artifacts.forget,
+    ForgetArtifact: artifact_registry.forget,
     RemoveArtifacts: removals.remove,
-    RecordMatch: models.record_match,
-    VoidMatch: jobs.void_match,
+    RecordMatch: matches.record_match,
+    VoidMatch: job_lifecycle.void_match,
     StartGauntlet: gauntlets.start,
     ConcludeGauntlet: gauntlets.conclude,
     ResumeGauntlet: gauntlets.resume,
-    RefuseModel: models.refuse,
-    PromoteModel: models.promote,
-    RollbackModel: models.rollback,
-    RecordRating: models.record_rating,
+    RefuseModel: model_registry.refuse,
+    PromoteModel: model_registry.promote,
+    RollbackModel: model_registry.rollback,
+    RecordRating: model_registry.record_rating,
     KeepModel: reproductions.keep,
     ReproduceModel: reproductions.reproduce,
-    ChangeSetting: cluster.change_setting,
-    PauseCluster: cluster.pause,
-    ConfigureVoters: cluster.configure_voters,
-    RaiseFeatureLevel: cluster.raise_feature_level,
+    ChangeSetting: cluster_control.change_setting,
+    PauseCluster: cluster_control.pause,
+    ConfigureVoters: cluster_control.configure_voters,
+    RaiseFeatureLevel: cluster_control.raise_feature_level,
     CreateToken: tokens.create,
     RevokeToken: tokens.revoke,
     RedeemToken: tokens.redeem,
-    RecordAct: cluster.record_act,
+    RecordAct: cluster_control.record_act,
     StartPlan: plans.start,
     RecordMeeting: plans.record,
     ForfeitMatch: plans.forfeit,
     EndPlan: plans.end,
-    VoidNodeMatches: jobs.void_node_matches,
+    VoidNodeMatches: job_lifecycle.void_node_matches,
     StartSearch: searches.start,
     BeginGeneration: searches.begin_generation,
     TellCandidate: searches.tell,
@@ -163,14 +158,14 @@ HANDLERS: dict[type[Struct], Handler] = {
 
 def once(txn: Txn, cmd: Once, by: str = "") -> Any:
     """Run a command at most once per request id; its writes and its remembered result are one step."""
-    earlier = cluster.remembered_result(txn, cmd)
+    earlier = cluster_control.remembered_result(txn, cmd)
     if earlier is not None:
         return earlier.value
-    cluster.refuse_expired(txn, cmd)
+    cluster_control.refuse_expired(txn, cmd)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if by:
-        cluster.emit_operator_act(txn, by, cmd.command)
-    cluster.remember_result(txn, cmd, Done(value))
+        cluster_control.emit_operator_act(txn, by, cmd.command)
+    cluster_control.remember_result(txn, cmd, Done(value))
     return value
 
 
@@ -180,7 +175,7 @@ def signed(txn: Txn, cmd: Signed) -> Any:
         return once(txn, cmd.command, cmd.by)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if cmd.by:
-        cluster.emit_operator_act(txn, cmd.by, cmd.command)
+        cluster_control.emit_operator_act(txn, cmd.by, cmd.command)
     return value
 
 
@@ -189,9 +184,9 @@ HANDLERS[Once] = once
 
 ON_DUE: dict[str, Handler] = {
     "peers": peers.on_due,
-    "work": work.on_due,
-    "jobs": jobs.on_due,
-    "requests": cluster.forget_request,
+    "work": work_queue.on_due,
+    "jobs": job_lifecycle.on_due,
+    "requests": cluster_control.forget_request,
     "tokens": tokens.on_due,
 }
 
@@ -237,9 +232,9 @@ class StateMachine:
             raise Halt(f"entry {index} of term {term} cannot be read by this release: {error}; upgrade it") from error
         if decoded.format != ENTRY_FORMAT:
             raise Halt(f"entry {index} has format {decoded.format}, this release reads {ENTRY_FORMAT}; upgrade it")
-        if self.state.cluster.feature_level > cluster.SUPPORTED_FEATURE_LEVEL:
+        if self.state.cluster.feature_level > cluster_control.SUPPORTED_FEATURE_LEVEL:
             # A later release may have taken what is refused here, so this one cannot go on alike.
-            unknown = cluster.unknown_setting(decoded.commands)
+            unknown = cluster_control.unknown_setting(decoded.commands)
             if unknown:
                 raise Halt(f"entry {index} of term {term} cannot be read by this release: {unknown}; upgrade it")
         self._advance(index, decoded.clock_term, decoded.elapsed_ms)
@@ -270,7 +265,7 @@ class StateMachine:
         """Move the clock, then handle the rows that are due."""
         state = self.state
         before = state.cluster
-        after = cluster.advance(before, term, elapsed_ms)
+        after = cluster_control.advance(before, term, elapsed_ms)
         self._txn.begin(index, after)
         if after.clock_ms == before.clock_ms:
             return

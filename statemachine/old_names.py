@@ -1,4 +1,4 @@
-"""Modules under the names that they had in 0.1.0 and 0.2.0, so that programs written against these find their types.
+"""Modules under the names that they had in earlier releases, so that programs written against these find their types.
 
 A name is looked up in the modules that have it today, and these are loaded when it is asked for. The table stands in
 the package that all others import, so that it works whichever of them a program imports first.
@@ -41,6 +41,7 @@ PLACES: dict[str, tuple[str, ...]] = {
     "statemachine.commands": ("statemachine.commands.gauntlets",),
     "statemachine.elo": ("statemachine.query_results",),
     "statemachine.manifest": ("statemachine.query_results",),
+    "statemachine.project_versions": ("statemachine.settings.projects", "statemachine.work.project_versions"),
     "statemachine.queries": ("statemachine.query_results",),
     "statemachine.rows": ("statemachine.schema",),
     "statemachine.schema": tuple(

@@ -8,36 +8,36 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from itertools import dropwhile, islice
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine import checkpoints, deadlines, old_names, project_versions, speeds, usage
-from statemachine.cluster import OPERATOR_ACTED
-from statemachine.indexes.artifacts import GamesEntry
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion
-from statemachine.schema.artifacts import STORE, Artifact
-from statemachine.schema.branches import Branch, BranchStatus
+from statemachine import old_names
+from statemachine.accounting import speeds
+from statemachine.cluster.control import OPERATOR_ACTED
+from statemachine.indexes import deadlines
+from statemachine.schema.branches import Branch
 from statemachine.schema.cluster import Cluster, Event
 from statemachine.schema.figures import Totals
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
-from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
+from statemachine.settings.projects import ProjectVersion
+from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.window_inputs import inputs_of
+from statemachine.work import checkpoints, project_versions
+from statemachine.work.availability import holders_of, store_nodes_of, unserved
+from statemachine.work.window import inputs_of
 
 if not TYPE_CHECKING:  # pragma: no branch
     __getattr__ = old_names.names_of(__name__)
 
 #: the act by which a leader notes the term it leads
 ELECTED = "leader.elected"
-REACHABLE = frozenset((PeerStatus.ALIVE, PeerStatus.SUSPECT))
 
 
 class ResolvedInput(Struct, frozen=True):
@@ -99,40 +99,6 @@ def _resolve_all(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInpu
         key = row and (row.holders, row.doubted)
         alike = by_holders.get(key) or by_holders.setdefault(key, resolve(state, file.name, file.digest))
         yield ResolvedInput(file.name, file.digest, row.size_bytes if row else 0, alike.holders, alike.store_nodes)
-
-
-def unserved(state: State, digest: str) -> bool:
-    """Whether a file is known and no reachable node can deliver it."""
-    row = state.artifacts.get(digest)
-    if row is None:
-        return False
-    there = any((peer := state.peers.get(h)) is not None and peer.status in REACHABLE for h in row.holders)
-    return not there and not store_nodes_of(state, row)
-
-
-def store_nodes_of(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
-    """(peer, address) of nodes that fetch a file from an object store on request."""
-    if artifact is None:
-        return ()
-    stores = [h for h in artifact.holders if h.startswith(STORE)]
-    return tuple((p.peer, p.address) for store in stores for p in nodes_with_store(state, store) if p.address)
-
-
-def nodes_with_store(state: State, store: str) -> list[Peer]:
-    """The reachable nodes with access to an object store: they have its name as a label."""
-    known = (state.peers[p] for p in sorted(state.index.store_nodes.get(store, ())))
-    return [p for p in known if p.status in REACHABLE]
-
-
-def holders_of(state: State, artifact: Artifact | None) -> tuple[tuple[str, str], ...]:
-    """(peer, address) of holders, those alive first, those in doubt last; the dead are left out."""
-    if artifact is None:
-        return ()
-    peers = [state.peers[p] for p in artifact.holders if p in state.peers]
-    rank = {PeerStatus.ALIVE: 0, PeerStatus.SUSPECT: 1}
-    known = [p for p in peers if p.status in rank and p.address]
-    order = sorted(known, key=lambda p: (p.peer in artifact.doubted, rank[p.status], p.peer))
-    return tuple((p.peer, p.address) for p in order)
 
 
 class Overview(Struct, frozen=True):
@@ -201,67 +167,6 @@ def _with_own_kind(event: Event) -> Event:
     if event.kind != OPERATOR_ACTED or event.detail.get("act") != ELECTED:
         return event
     return replace(event, kind="LeaderElected", detail={"term": event.detail["target"]})
-
-
-def window(state: State, config: str, games: int, *, there: bool = False) -> list[Artifact]:
-    """The newest selfplay files for a config that together hold at least `games` games, oldest first.
-
-    With `there`, only those that a reachable node can deliver.
-    """
-    chosen: list[Artifact] = []
-    total = 0
-    # Thousands of files share a few sets of holders.
-    served: dict[str, bool] = {}
-    for _, digest, _, count, _, holders in games_for(state, config):
-        if holders not in served:
-            served[holders] = not (there and unserved(state, digest))
-        if not served[holders]:
-            continue
-        chosen.append(state.artifacts[digest])
-        total += count
-        if total >= games:
-            break
-    return chosen[::-1]
-
-
-def games_for(state: State, config: str) -> Iterator[GamesEntry]:
-    """The selfplay files that a config learns from, newest first: its own and those of branches that it took over.
-
-    A branch has those of its parent until its start, and perhaps those of its whole group.
-    """
-    branch, family = state.branches.get(config), state.index.branches
-    if branch is None:
-        found = [row.branch for row in family.get(config, {}).values() if row.taken_over is not None]
-    else:
-        found = [row.branch for row in _sharing(state, branch)]
-    files = (reversed(state.index.games.get(key, ())) for key in (config, *found))
-    if branch is None:
-        return merge(*files, reverse=True)
-    before = dropwhile(lambda file: file[0] > branch.seq, games_for(state, branch.spec.parent))
-    return merge(*files, before, reverse=True)
-
-
-def _sharing(state: State, branch: Branch) -> list[Branch]:
-    """The other branches from whose games one learns."""
-    group = state.index.branches[branch.spec.parent].values() if branch.spec.shares_games else ()
-    return [row for row in group if row.spec.group == branch.spec.group and row is not branch]
-
-
-def learnt_from(state: State, config: str) -> Totals | None:
-    """The totals of a config, with the games of other branches from which it learns too.
-
-    New games call for trainings. Where these take more machines than selfplay does, the members of a population share
-    the new games: if each trained for those of all, hardly any would be played.
-    """
-    totals, branch = state.totals.get(config), state.branches.get(config)
-    if totals is None or branch is None:
-        return totals
-    others = _sharing(state, branch)
-    games = totals.games + sum(state.totals[row.branch].games for row in others)
-    new = games - totals.games_at_training
-    if usage.mostly_trains(state, (config, *(row.branch for row in others))):
-        new //= 1 + sum(row.status is BranchStatus.RUNNING for row in others)
-    return replace(totals, games=games, games_at_training=games - new)
 
 
 def champion(state: State, config: str) -> str:

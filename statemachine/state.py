@@ -15,14 +15,10 @@ from typing import Any, Generic, TypeVar, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine import branch_settings, deadlines, setting_texts
 from statemachine import settings as st
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Code, Refused
-from statemachine.game_configs import GameConfig, Stage
-from statemachine.indexes import Indexes
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersions
+from statemachine.indexes import Indexes, deadlines
 from statemachine.schema import KEYS, TABLES, Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.branches import Branch, BranchStatus
@@ -38,6 +34,11 @@ from statemachine.schema.populations import Population
 from statemachine.schema.searches import Search
 from statemachine.schema.tokens import Token
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings import branches as branch_settings
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 #: the feature level from which what waits for an item follows its fate: it gets its files in the order in which it was
@@ -276,7 +277,7 @@ class State:
 
     def apply_setting(self, name: str, text: str) -> None:
         """Take a setting's value into use."""
-        value = setting_texts.decode(name, text)
+        value = settings_codec.decode(name, text)
         if isinstance(value, st.Timing):
             before, self.timing = self.timing, value
             self._look_again(deadlines.tables_due_earlier(before, value))

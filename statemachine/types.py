@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
 
 #: `$` alone would let a trailing newline through
 NAME = r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]*$(?!\n)"

@@ -21,10 +21,10 @@ from pathlib import Path
 
 import httpx
 
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
 from statemachine.settings import Host
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.cluster import NodeProcess, eventually, free_ports
 from tests.support.pki import Authority
 from tests.support.sshd import Sshd
@@ -113,7 +113,7 @@ def exercise(base: Path, python: Path, voter: NodeProcess, sshd: Sshd, folder: P
 
     version = subprocess.check_output([base, "-c", "import sys; print(sys.version)"], text=True).strip()
     eventually(lambda: voter.get("/status")["ready"], "the voter to be ready", 120)
-    voter.propose(ChangeSetting("template/probe", setting_texts.encode(Template(argv=("{python}", "-c", JOB)))))
+    voter.propose(ChangeSetting("template/probe", settings_codec.encode(Template(argv=("{python}", "-c", JOB)))))
     run_job("local", "follower")
     host = Host(
         "voter",
@@ -126,7 +126,7 @@ def exercise(base: Path, python: Path, voter: NodeProcess, sshd: Sshd, folder: P
         python=str(base),
         root=str(folder / "host"),
     )
-    voter.propose(ChangeSetting("host/ssh-host", setting_texts.encode(host)))
+    voter.propose(ChangeSetting("host/ssh-host", settings_codec.encode(host)))
     run_job("remote", "ssh-host")
     cli("doctor", "voter")
 

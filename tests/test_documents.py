@@ -18,7 +18,7 @@ from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.old_clients.paths import GONE
 from ringrift_cluster.old_clients.variables import ignored_variables
 from ringrift_cluster.protocol.problems import TABLE
-from statemachine import setting_texts
+from statemachine.settings import codec as settings_codec
 from tests.released.interface import answers, metrics, variables
 from tests.support.endpoints import ENDPOINTS
 
@@ -275,7 +275,7 @@ def test_every_metric_of_the_alerts_and_the_documents_is_offered(tmp_path: Path)
 def test_every_field_of_a_setting_that_a_document_names_exists(document: Path) -> None:
     named = [field for field in FIELD.findall(document.read_text(encoding="utf-8")) if field[1] != "md"]
     assert [
-        f"{group}.{name}" for group, name in named if name not in setting_texts.GROUPS[group].__struct_fields__
+        f"{group}.{name}" for group, name in named if name not in settings_codec.GROUPS[group].__struct_fields__
     ] == []
 
 
@@ -283,7 +283,7 @@ def test_every_field_of_a_setting_that_a_document_names_exists(document: Path) -
 def test_every_setting_that_a_document_sets_is_taken(document: Path) -> None:
     for words in command_lines(document.read_text(encoding="utf-8")):
         if words[:2] == ["settings", "set"] and words[3][0] == "{":
-            setting_texts.decode(words[2], words[3])
+            settings_codec.decode(words[2], words[3])
 
 
 @each_document

@@ -22,7 +22,7 @@ from executors.text import files as text_files
 from ringrift_cluster.adoption import project
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: one that decoders accept but recursive Python code does not, and one that nothing accepts
 DEPTHS = (700, 100_000)

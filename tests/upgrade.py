@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 
 from ringrift_cluster.client import Client, NewWork
-from statemachine import setting_texts
 from statemachine import settings as st
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
 from statemachine.schema.work import OPEN_WORK
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.chaos.checks import lives, miscounted, overlaps
 from tests.chaos.run import PROGRAM
 from tests.support.cluster import NodeProcess, TestCluster, eventually
@@ -135,8 +135,8 @@ class Upgrade:
         template = Template(argv=argv, require_outputs=("games",), require_counts=("games",))
         leader = cluster.leader()
         leader.propose(
-            ChangeSetting("timing", setting_texts.encode(TIMING)),
-            ChangeSetting("template/marked", setting_texts.encode(template)),
+            ChangeSetting("timing", settings_codec.encode(TIMING)),
+            ChangeSetting("template/marked", settings_codec.encode(template)),
         )
         self.tell(f"a cluster of the earlier release works, at feature level {self.level()}")
         with self.load():

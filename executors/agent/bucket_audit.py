@@ -20,10 +20,10 @@ from executors.storage.fetch import ObjectStore
 from executors.storage.limits import PeerBackoff
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError
-from statemachine import queries
 from statemachine.commands.artifacts import DropHolder
 from statemachine.replica import ReplicaError
 from statemachine.state import State
+from statemachine.work import availability
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -83,7 +83,7 @@ class BucketAudit:
         self.trouble = ""
 
     def _is_elected(self, state: State) -> bool:
-        nodes = [peer for peer in queries.nodes_with_store(state, self.name) if not peer.draining]
+        nodes = [peer for peer in availability.nodes_with_store(state, self.name) if not peer.draining]
         return bool(nodes) and nodes[0].peer == self._context.peer
 
     async def _audit(self) -> None:

@@ -18,7 +18,7 @@ from executors.agent.trial import Trial, TrialError
 from executors.engines import protocol as engine_protocol
 from executors.engines.protocol import NoTurn, Turn
 from executors.types import Report
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: how long a program may take for one answer, and how long it stays when nobody asks
 ANSWER_S, IDLE_S = 120.0, 300.0

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from statemachine import queries
-from statemachine.program_templates import Template
 from statemachine.queries import ResolvedInput
+from statemachine.settings.templates import Template
 from statemachine.state import State
 
 #: the feature level from which nodes tell it

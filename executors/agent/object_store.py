@@ -34,7 +34,7 @@ from executors.storage.fetch import NotStored, ObjectStore
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from executors.storage.store import BlobError
 from executors.text import files as text_files
-from statemachine.artifact_copies import Copy
+from statemachine.artifacts.replication import Copy
 from statemachine.commands.artifacts import AddHolder
 from statemachine.schema.artifacts import STORE
 

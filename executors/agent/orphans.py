@@ -11,8 +11,8 @@ from executors.agent.cluster_files import ClusterFiles
 from executors.agent.context import AgentContext
 from executors.agent.stored_files import Inventory
 from executors.storage.metadata import Orphan
+from statemachine.artifacts.orphans import LEVEL
 from statemachine.commands.orphans import ReportOrphans
-from statemachine.orphans import LEVEL
 from statemachine.state import State
 
 log = logging.getLogger(__name__)

@@ -18,8 +18,8 @@ from executors.agent.game_program import GameProgram
 from executors.agent.shared_answers import SharedAnswers
 from executors.agent.stage_programs import NoProgram, bring, find
 from executors.engines.protocol import NoTurn, Turn
-from statemachine.program_templates import Template
 from statemachine.replica import ReplicaError
+from statemachine.settings.templates import Template
 
 #: programs that run at a time, moves that are waited for, and answers that are kept for whoever comes back for them
 PROGRAMS, WAITING, REMEMBERED = 2, 16, 16

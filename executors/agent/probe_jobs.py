@@ -18,7 +18,7 @@ from executors.process import shim, shim_client
 from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import remove_tree
 from executors.text.files import BadText
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: A probe has no use for a grace period, so its lease only has to outlast its timeout by the shim's margin.
 LEASE_MARGIN_S = 1.0

@@ -33,7 +33,7 @@ from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
 from executors.storage.packed_tree import BadTree
-from statemachine.project_versions import ProjectVersion
+from statemachine.settings.projects import ProjectVersion
 
 if TYPE_CHECKING:
     from executors.agent.context import AgentContext

@@ -15,8 +15,8 @@ from executors.agent.object_store import ObjectStoreSync
 from executors.agent.stored_files import Inventory, file_rows
 from executors.storage.store import BlobError
 from executors.storage.upload import Uploader, UploadFailed
-from statemachine import artifact_copies
-from statemachine.artifact_copies import Copy
+from statemachine.artifacts import replication
+from statemachine.artifacts.replication import Copy
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.replica import ReplicaError
@@ -67,11 +67,11 @@ class Replicator:
 
     async def plan(self, rules: Artifacts, *, at_once: bool) -> None:
         """Plan the next files; fetch what this node is to hold, send what others have waited for too long."""
-        plan = await self._context.read(lambda state: artifact_copies.plan_copies(state, self.skip))
+        plan = await self._context.read(lambda state: replication.plan_copies(state, self.skip))
         self.skip = plan.next
         peer = self._context.peer
         fallbacks = [c for c in plan.fallbacks if c.target == peer or any(name == peer for name, _ in c.sources)]
-        patience_s = artifact_copies.FALLBACK_AFTER * rules.collect_ms / 1000
+        patience_s = replication.FALLBACK_AFTER * rules.collect_ms / 1000
         copies = [*plan.copies, *(c for c in fallbacks if self._missing_for_s(c) >= patience_s)]
         mine = [copy for copy in copies if peer in (copy.target, copy.via)]
         holds = [c for c in copies if c.address and c.target != peer and any(name == peer for name, _ in c.sources)]

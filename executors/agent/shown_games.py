@@ -19,8 +19,8 @@ from executors.agent.stage_programs import NoProgram, bring, find, in_place
 from executors.agent.trial import Trial, TrialError
 from executors.engines import positions
 from executors.engines.positions import MAX_BYTES, NoPositions, Position
-from statemachine.program_templates import Template
 from statemachine.replica import ReplicaError
+from statemachine.settings.templates import Template
 
 #: programs that run at a time, games that are waited for, and those that are remembered
 PROGRAMS, WAITING, REMEMBERED = 2, 16, 16

@@ -13,14 +13,15 @@ from executors.agent.context import AgentContext
 from executors.jobs.project_build import BuildFailed, in_tree
 from executors.storage.packed_tree import BadTree
 from executors.storage.store import BlobError
-from statemachine import project_versions, queries
-from statemachine.branch_settings import CONFIG
-from statemachine.game_configs import Stage
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion
+from statemachine import queries
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
+from statemachine.settings.branches import CONFIG
+from statemachine.settings.game_configs import Stage
+from statemachine.settings.projects import ProjectVersion
+from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.work import project_versions
 
 #: the optional stages of a config that are for people
 StageName = Literal["show", "play"]

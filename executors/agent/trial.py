@@ -26,10 +26,10 @@ from executors.storage.file_copies import NotInstalled
 from executors.text.files import BadText
 from executors.types import Made, Progress, Report
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
 from statemachine.queries import Assignment, ResolvedInput
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 LOOK_S = 0.2

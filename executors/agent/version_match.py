@@ -22,7 +22,7 @@ from msgspec import Struct
 from executors.agent.game_program import GameProgram
 from executors.engines.protocol import BadMove, NoTurn, Turn
 from executors.storage.durable_files import write_atomically
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: random moves of an opening, tries to find a new one of this length, and moves after which a game is a draw
 OPENING_MOVES, OPENING_TRIES, MAX_MOVES = 4, 10, 1_000

@@ -20,7 +20,7 @@ from executors.jobs.job_dir import JobDir, ProgramContext
 from executors.machine import host
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 
 class Driver(Protocol):

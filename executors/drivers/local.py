@@ -19,7 +19,7 @@ from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
 from executors.results import collect
 from executors.threads import on_thread
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 
 class LocalDriver:

@@ -5,8 +5,8 @@ The `[play]` programs of the versions play such a match. Importable without nump
 
 from __future__ import annotations
 
-from statemachine.models import model_of
-from statemachine.program_templates import Template
+from statemachine.models.registry import model_of
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 ENGINE = "version:"

@@ -25,7 +25,7 @@ from executors.game_records import duplicates
 from executors.game_records.duplicates import quoted
 from executors.jobs.templates import board_of
 from executors.text import files as text_files
-from statemachine.program_templates import OutputRule
+from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
 
 #: why games are left out

@@ -43,8 +43,8 @@ from executors.storage.store import BlobStore, FileTooLarge
 from executors.text import lenient_json
 from executors.types import Progress
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import Template
 from statemachine.queries import Assignment
+from statemachine.settings.templates import Template
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import regex
 
 from executors.text import terminal
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: characters of a line that are matched
 MAX_LINE_CHARS = 1024

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from executors.jobs import error_summary
 
 if TYPE_CHECKING:
-    from statemachine.program_templates import Template
-    from statemachine.project_versions import ProjectVersion
+    from statemachine.settings.projects import ProjectVersion
+    from statemachine.settings.templates import Template
 
 #: of its output, what is looked at for the reason of a failure
 _END_BYTES = 16 * 1024

@@ -20,10 +20,10 @@ import regex
 from executors.engines import modes as engine_modes
 from executors.jobs.environment import job_environment
 from executors.process.shim_client import ShimOrder
-from statemachine.branch_settings import CONFIG
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import OutputRule, Template
 from statemachine.schema.jobs import Job
+from statemachine.settings.branches import CONFIG
+from statemachine.settings.templates import OutputRule, Template
 
 BUILT_IN = (
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus", "job_dir", "out"),

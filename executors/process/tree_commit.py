@@ -9,7 +9,7 @@ from pathlib import Path
 from threading import Lock
 from typing import Dict, Tuple  # noqa: UP035 - Python 3.8 evaluates what is assigned
 
-#: as in `statemachine.project_versions`
+#: as in `statemachine.work.project_versions`
 DIRTY = "-dirty"
 #: git may take so long
 WITHIN_S = 10.0

@@ -33,8 +33,8 @@ from executors.results import outcome, summary
 from executors.results.outcome import Failure, ResultFile, ResultOutput, Success
 from executors.results.summary import Figures
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import OutputRule, Template
 from statemachine.schema.work import Work
+from statemachine.settings.templates import OutputRule, Template
 
 #: how long a result command may run
 RESULT_S = 60.0

@@ -38,10 +38,10 @@ from executors.results import summary
 from executors.text import lenient_json
 from statemachine.commands.jobs import FailJob
 from statemachine.errors import UNDECODABLE
-from statemachine.matches.tallies import lacks_losses, score_of_counts
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
+from statemachine.settings.templates import Template
+from statemachine.tallies import lacks_losses, score_of_counts
 from statemachine.types import Count, Counts, Id, MatchResult, Short, Tally
 
 MAX_METRICS = 128

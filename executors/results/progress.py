@@ -13,7 +13,7 @@ from executors.jobs import output_patterns
 from executors.results.collect import MAX_QUOTED, match_files
 from executors.text import numbers, terminal
 from executors.types import Progress
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: of new output, only the newest part is read
 WINDOW_BYTES = 256 * 1024

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from executors.text import numbers
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: These are always counted, so 256.0 and 12.5k are whole numbers there. Under other names they may be measured.
 COUNTED = frozenset({"games", "positions", "wins", "losses", "draws"})

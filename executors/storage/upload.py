@@ -19,7 +19,7 @@ from executors.storage.download import write_all
 from executors.storage.durable_files import sha256_of
 from executors.storage.fetch import Transfers
 from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDigest
-from statemachine.artifact_copies import Copy
+from statemachine.artifacts.replication import Copy
 from statemachine.errors import UNDECODABLE
 
 #: bytes in one request: the most that is lost when a connection through a proxy breaks

@@ -35,8 +35,8 @@ from executors.tracking import tensorboard
 from executors.tracking.loss_parser import LossReport, Steps
 from executors.tracking.tensorboard import Point
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import Template
 from statemachine.queries import Assignment
+from statemachine.settings.templates import Template
 
 T = TypeVar("T")
 

@@ -32,8 +32,8 @@ from executors.workloads.contract import (
     run,
 )
 from statemachine.commands.searches import StartSearch
+from statemachine.experiments.searches import FAILED
 from statemachine.schema.artifacts import HEURISTIC
-from statemachine.searches import FAILED
 from statemachine.types import Dimension
 
 #: an integer with more values is searched like any number, and rounded

@@ -18,8 +18,8 @@ from executors.types import Report
 from ringrift_cluster.adoption.loop_sizes import ProgramSpeed, choose
 from ringrift_cluster.adoption.project import Project, ProjectStage
 from ringrift_cluster.adoption.stage_trials import StageResult, TrialObserver, file_of, inputs_of, params_of
-from statemachine.game_configs import GameConfig
-from statemachine.matches.samples import sample_of
+from statemachine.evaluation.samples import sample_of
+from statemachine.settings.game_configs import GameConfig
 
 #: a player that no program knows: one that plays it takes any word for a player
 NOBODY = "nobody-has-this-name"

@@ -19,8 +19,8 @@ from executors.storage.packed_tree import BadTree
 from ringrift_cluster.adoption import checkout_files, packing_rules
 from ringrift_cluster.adoption.project import FILE, BadProject, Project
 from ringrift_cluster.adoption.stage_trials import StageResult
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion
+from statemachine.settings.projects import ProjectVersion
+from statemachine.settings.templates import Template
 
 #: what may be the name of a file or module in the words of a program
 _PATH = re.compile(r"[\w./+-]+")

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from statemachine.game_configs import GameConfig
+from statemachine.settings.game_configs import GameConfig
 
 #: the fleet plays so long for a training, and a job lasts so long, unless programs need longer to start
 ROUND_S, JOB_S = 60.0, 20.0

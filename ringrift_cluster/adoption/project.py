@@ -53,8 +53,8 @@ from executors.jobs import templates
 from executors.text import files as text_files
 from executors.text.suggestions import known_names, similar
 from ringrift_cluster.protocol.decoding import decode_setting
-from statemachine.game_configs import GameConfig
-from statemachine.program_templates import Template
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 FILE = "ringrift.toml"

@@ -12,16 +12,16 @@ from msgspec.structs import replace
 from ringrift_cluster.adoption.abilities import Abilities
 from ringrift_cluster.adoption.project import mark_of
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine import setting_texts
-from statemachine.game_configs import GameConfig, Stage, Step
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion, ProjectVersions
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Stage, Step
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 
 #: who writes settings without having been asked for their values
 WRITERS = ("adopt", "bootstrap")
 
 #: characters of a project's name, which a setting has, with its mark
-MAX_NAME = setting_texts.MAX_KEY - 5
+MAX_NAME = settings_codec.MAX_KEY - 5
 
 Settings = Mapping[str, SettingView]
 
@@ -143,7 +143,7 @@ def with_new_stages(there: Settings, wanted: Mapping[str, Raw]) -> dict[str, Set
             play=new.play if _is_new(new.play, there) else old.play,
         )
         if grown != old:
-            found[name] = replace(row, value=Raw(setting_texts.encode(grown).encode()))
+            found[name] = replace(row, value=Raw(settings_codec.encode(grown).encode()))
     return found
 
 
@@ -165,7 +165,7 @@ def _is_new(stage: Stage | None, there: Settings) -> bool:
 
 
 def _fields(name: str, value: Raw) -> object:
-    return msgspec.to_builtins(setting_texts.decode(name, bytes(value).decode()))
+    return msgspec.to_builtins(settings_codec.decode(name, bytes(value).decode()))
 
 
 def _differences(old: object, new: object, at: str = "") -> Iterator[str]:

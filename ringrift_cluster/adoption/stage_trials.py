@@ -21,7 +21,7 @@ from executors.jobs.templates import ADAPTERS
 from executors.machine.cgroups import usable_cores
 from executors.types import Progress, Report
 from ringrift_cluster.adoption.project import FILE, PLAY, SHOW, Project, ProjectStage
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: some programs import for a long time before they read their arguments
 ANSWER_S = 180.0

@@ -24,6 +24,7 @@ from msgspec import Struct, structs
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
 from ringrift_cluster.relay.protocol import RelayedCaller
+from statemachine.cluster.tokens import GRANTS, ROOT, node_token_name
 from statemachine.commands import Command, Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
@@ -58,7 +59,6 @@ from statemachine.replica import Replica
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.tokens import Token
 from statemachine.state import State
-from statemachine.tokens import GRANTS, ROOT, node_token_name
 from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.locks")

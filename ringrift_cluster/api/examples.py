@@ -42,8 +42,8 @@ from statemachine import settings as st
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, RenewJobs, StopJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.orphans import RegisterOrphan
-from statemachine.project_versions import ProjectVersion
 from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Beat, Gpu, JobProgress, MatchResult, Output, PeerFacts, Scope, Tally
 
 DIGEST = "3f2a" * 16

@@ -9,8 +9,7 @@ from msgspec import Struct
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.protocol.base import View
-from statemachine import setting_texts
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Effect, effect_of, kind_of, level_of
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
@@ -23,6 +22,7 @@ from statemachine.commands.populations import StartPopulation
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork2
 from statemachine.replica import Consistency
+from statemachine.settings import codec as settings_codec
 
 #: what somebody wants with a command; those of the leader alone have no words
 ASKED: dict[type[Struct], str] = {
@@ -43,7 +43,7 @@ def level_for(command: Command) -> int:
     """The feature level that a command needs, that of the group of settings included."""
     effect = effect_of(command)
     if isinstance(effect, ChangeSetting):
-        return setting_texts.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
+        return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
     return level_of(effect)
 
 

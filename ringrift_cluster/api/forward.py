@@ -44,8 +44,8 @@ from ringrift_cluster.relay.protocol import (
     encode_message,
 )
 from ringrift_cluster.relay.server import NoAnswer, NoChannel, TunnelBusy
+from statemachine.cluster.tokens import GRANTS
 from statemachine.errors import UNDECODABLE, Code
-from statemachine.tokens import GRANTS
 from statemachine.types import Id, Scope
 
 log = logging.getLogger("ringrift.relay")

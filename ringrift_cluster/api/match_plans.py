@@ -19,9 +19,9 @@ from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanFilter
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.errors import Code
-from statemachine.matches.meetings import Meeting, Results
-from statemachine.matches.plans import TESTS
-from statemachine.matches.progress import next_meetings, results_of
+from statemachine.evaluation.meetings import Meeting, Results
+from statemachine.evaluation.plans import TESTS
+from statemachine.evaluation.progress import next_meetings, results_of
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.state import State

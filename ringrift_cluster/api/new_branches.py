@@ -20,12 +20,13 @@ from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.branches import LEAST_GPU_HOURS, BranchStart, PopulationStart
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
-from statemachine import queries, setting_texts
-from statemachine.branch_settings import makes_other_models, settings_of
+from statemachine import queries
 from statemachine.commands.branches import BranchSpec
 from statemachine.commands.populations import StartPopulation
 from statemachine.errors import Code
-from statemachine.game_configs import GameConfig
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.branches import makes_other_models, settings_of
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
 CONTROL = "control"
@@ -74,7 +75,7 @@ def _config_of(state: State, parent: str) -> GameConfig:
 
 
 def _check_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
-    most = setting_texts.MAX_KEY - len(body.parent) - 1
+    most = settings_codec.MAX_KEY - len(body.parent) - 1
     if too_long := max(names, key=len)[most:]:
         left = len(body.name) - len(too_long)
         raise Problem(Code.INVALID, f"the name {body.name!r} is too long; {max(left, 0)} characters are left for it")
@@ -114,7 +115,7 @@ def _names(name: str, runs: int) -> list[str]:
 def _changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
     """The changes as the log has them: by path, JSON."""
     name = f"config/{body.parent}"
-    value: dict[str, Any] = msgspec.json.decode(setting_texts.encode_all_fields(config))
+    value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
     found = {}
     for path, given in body.changes.items():
         template = state.template(asked) if (asked := setting_fields.template_asked(path, value)) else None

@@ -25,12 +25,12 @@ from ringrift_cluster.config.settings_profiles import WORKLOADS
 from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.errors import Code
-from statemachine.game_configs import GameConfig
-from statemachine.models import model_of
-from statemachine.project_versions import selected_for
+from statemachine.models.registry import model_of
 from statemachine.schema.models import Derivation
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import HEX, is_name
+from statemachine.work.project_versions import selected_for
 
 #: the fewest digits of a sha256 that name a model
 MIN_DIGITS = 6

@@ -11,8 +11,8 @@ from msgspec import Struct
 
 from executors.text.suggestions import similar
 from ringrift_cluster.controllers.manager import POLICIES
-from statemachine import setting_texts
 from statemachine import settings as st
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 
 WORK_TYPES = ("default", "selfplay", "training", "evaluation", "initial")
@@ -27,9 +27,9 @@ def name_problem(name: str, level: int) -> str:
             return f"no controller is called {key!r}; use `ringrift-node settings change autoscaling enabled=false`"
         suggestion = _suggestion(key, POLICIES, prefix="controller/")
         return f"no controller is called {key!r}{suggestion}; controllers are {', '.join(sorted(POLICIES))}"
-    groups = setting_texts.groups_at(level)
-    if group not in setting_texts.GROUPS and (suggestion := _suggestion(group, groups, suffix=separator + key)):
-        return f"no setting is called {name!r}{suggestion}; settings are {setting_texts.names_at(level)}"
+    groups = settings_codec.groups_at(level)
+    if group not in settings_codec.GROUPS and (suggestion := _suggestion(group, groups, suffix=separator + key)):
+        return f"no setting is called {name!r}{suggestion}; settings are {settings_codec.names_at(level)}"
     return ""
 
 
@@ -40,7 +40,7 @@ def key_problem(state: State, name: str, value: Struct) -> str:
     neither the cluster nor the stored setting has it already.
     """
     row = state.settings.get(name)
-    stored = {field: keys for field, keys, _ in _maps(setting_texts.decode(name, row.value))} if row else {}
+    stored = {field: keys for field, keys, _ in _maps(settings_codec.decode(name, row.value))} if row else {}
     for field, keys, built_in in _maps(value):
         for key in keys:
             meant = next((known for known in built_in if key != known and _one_edit_apart(key.lower(), known)), "")

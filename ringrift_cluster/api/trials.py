@@ -15,7 +15,7 @@ from executors.agent.trial import Trial, TrialError
 from executors.jobs.logs import tail_file
 from ringrift_cluster.protocol.problems import BrokenOff
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, Started, Try
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: what is shown of each stream of the program
 LINES, TAIL_BYTES = 100, 32 * 1024

@@ -5,9 +5,10 @@ from __future__ import annotations
 from executors.engines.version_players import version_of
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
-from statemachine.project_versions import DIRTY, PROJECT, ProjectVersion, ProjectVersions, in_use
 from statemachine.schema.plans import PlanStatus
+from statemachine.settings.projects import DIRTY, ProjectVersion, ProjectVersions
 from statemachine.state import State
+from statemachine.work.project_versions import PROJECT, in_use
 
 NEWEST, PREVIOUS = "newest", "previous"
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Mapping
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine.renting import TRIALS, may_be_ours, stem_of
+from statemachine.nodes.rentals import TRIALS, may_be_ours, stem_of
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.state import State

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler import policy as scaling_policy
 from ringrift_cluster.autoscaler.costs import is_heard
-from statemachine import costs, last_copies
-from statemachine.renting import STEM
+from statemachine.accounting import costs
+from statemachine.artifacts import last_copies
+from statemachine.nodes.rentals import STEM
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.state import State

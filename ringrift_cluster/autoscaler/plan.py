@@ -12,7 +12,7 @@ from ringrift_cluster.autoscaler import instances
 from ringrift_cluster.autoscaler import policy as scaling_policy
 from ringrift_cluster.autoscaler.instances import Gone, Missing, Present, ProviderCall, Step
 from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision, ScalingMemory
-from statemachine.renting import unknown
+from statemachine.nodes.rentals import unknown
 from statemachine.settings import Autoscaling, Machine, Rentals
 from statemachine.state import State
 

@@ -17,14 +17,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import RentalCosts, awaited, is_heard, spent, trials_left
-from statemachine import last_copies, queries
-from statemachine.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
-from statemachine.renting import left_alone
+from statemachine.artifacts import last_copies
+from statemachine.nodes.rentals import left_alone
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.settings import Autoscaling, Rental, Rentals, Rented
 from statemachine.state import State
 from statemachine.types import Gpu, Needs, PeerFacts
+from statemachine.work import availability
+from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
 
 #: items of a type and config that are looked at; the others count like the last of them
 LOOKED = 200
@@ -102,7 +103,7 @@ def _takes_work(peer: Peer) -> bool:
 
 def waiting(state: State) -> list[WaitingDemand]:
     """The demands of all items that a node could run now, the most items first."""
-    live, unserved = state.index.live, cache(partial(queries.unserved, state))
+    live, unserved = state.index.live, cache(partial(availability.unserved, state))
     found: Counter[tuple[str, Needs]] = Counter()
     for work_type, _, group in state.index.groups():
         last = None

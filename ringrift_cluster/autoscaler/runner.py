@@ -27,15 +27,15 @@ from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed, SoldO
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import fresh_secret, hash_of
 from ringrift_cluster.supervise import TaskReport
-from statemachine import setting_texts
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import DrainPeer, RemovePeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.errors import Code, Rejected
-from statemachine.renting import stem_of
+from statemachine.nodes.rentals import stem_of
 from statemachine.replica import Replica, ReplicaError
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import Scope
 
@@ -329,7 +329,7 @@ class Autoscaler:
     async def _keep(self, kept: Rentals) -> None:
         """Keep `rentals` in the log, unless somebody changed them since the plan was made. Raises ReplicaError."""
         if self._rentals_at is not None and not await self._set(
-            "rentals", setting_texts.encode(kept), self._rentals_at
+            "rentals", settings_codec.encode(kept), self._rentals_at
         ):
             raise ReplicaError(
                 "the setting `rentals` was not taken, so nothing is done; `event=scaling_refused` says why"
@@ -346,7 +346,7 @@ class Autoscaler:
         seen = (await self._replica.read(version)).value
         if before is not None and not seen:
             return False
-        return await self._set(key, setting_texts.encode(machine) if machine is not None else "", seen)
+        return await self._set(key, settings_codec.encode(machine) if machine is not None else "", seen)
 
     async def _set(self, name: str, value: str, version: int) -> bool:
         return await self._propose(ChangeSetting(name=name, value=value, expected_version=version, by="autoscaling"))

@@ -40,11 +40,11 @@ from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine import setting_texts
-from statemachine.game_configs import GameConfig
+from statemachine.feature_levels import as_known_at
 from statemachine.replica import Consistency
 from statemachine.schema.peers import PeerStatus
-from statemachine.setting_levels import as_known_at
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
 
 #: how long the command waits for the first job of the loop, and how often it looks
 BEGIN_S, LOOK_S = 60.0, 0.5
@@ -308,7 +308,7 @@ def _settings(found: Project, python: str, configs: dict[str, GameConfig], level
     values = {name: code_versions.placed(value, found) for name, value in values.items()}
     named = {**values, **{f"config/{key}": value for key, value in configs.items()}}
     known = {name: as_known_at(value, max(level, 2)) for name, value in named.items()}
-    return {name: msgspec.Raw(setting_texts.encode(value).encode()) for name, value in known.items()}
+    return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in known.items()}
 
 
 def _refuse_other_models(client: Client, row: SettingView | None, key: str, wanted: GameConfig) -> None:

@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from ringrift_cluster.client import Client, NotFound, Refused, Unavailable
 from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest
-from statemachine import heuristics, project_versions, queries
-from statemachine.artifacts import models_in_plans
+from statemachine import queries
+from statemachine.artifacts.registry import models_in_plans
+from statemachine.experiments import heuristics
 from statemachine.state import State
+from statemachine.work import project_versions
 
 
 def select(state: State) -> list[BackupFile]:

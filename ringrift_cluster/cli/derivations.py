@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 
 from ringrift_cluster.cli.output import many, short, span
-from statemachine.project_versions import DIRTY
 from statemachine.schema.models import Cost, Derivation, Source, Window
+from statemachine.settings.projects import DIRTY
 
 HOUR_MS = 3_600_000
 

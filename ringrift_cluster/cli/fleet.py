@@ -26,9 +26,9 @@ from ringrift_cluster.cli.output import many
 from ringrift_cluster.cli.table import Printable, Table
 from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView, Recommendations
-from statemachine import setting_texts
-from statemachine.renting import STEM, left_alone, may_be_ours
+from statemachine.nodes.rentals import STEM, left_alone, may_be_ours
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
+from statemachine.settings import codec as settings_codec
 
 app = Group(help="Machines: make a cluster of them, add and update them.")
 
@@ -296,7 +296,7 @@ def _retry(client: Client, kind: str) -> None:
         known = ", ".join(left_alone(rentals)) or "none"
         raise fail(f"{kind!r} is no type that is left alone; those are: {known}", EXIT_NOT_FOUND)
     failures = {name: count for name, count in rentals.failures.items() if name != kind}
-    value = msgspec.Raw(setting_texts.encode(replace(rentals, failures=failures)).encode())
+    value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures)).encode())
     client.change_setting("rentals", value, expected_version=row.version, by="cli")
 
 

@@ -30,8 +30,8 @@ from ringrift_cluster.cli.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.games import GamesFile, ShownGame
-from statemachine.game_configs import GameConfig
-from statemachine.program_templates import OutputRule, Template
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import OutputRule, Template
 
 app = Group(help="Look at games, add or remove files of games, or play against a model.")
 app.command("play")(play)

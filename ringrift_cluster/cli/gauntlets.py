@@ -10,8 +10,8 @@ from ringrift_cluster.cli.context import CliCall, Config, Limit, OfConfig
 from ringrift_cluster.cli.output import start_lines
 from ringrift_cluster.cli.table import Cells
 from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletRun, Statistic, Thoroughness
-from statemachine.matches.tallies import games_of, score_of
 from statemachine.schema.gauntlets import Gauntlet
+from statemachine.tallies import games_of, score_of
 
 app = Group(help="Tests of a candidate against its champion.")
 

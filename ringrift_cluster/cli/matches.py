@@ -11,7 +11,7 @@ from ringrift_cluster.cli.nodes import seconds
 from ringrift_cluster.cli.output import many, outcome_line
 from ringrift_cluster.cli.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
-from statemachine.matches.tallies import score_of
+from statemachine.tallies import score_of
 
 app = Group(help="Counted matches.")
 

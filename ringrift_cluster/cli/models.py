@@ -23,10 +23,10 @@ from ringrift_cluster.cli.context import (
 from ringrift_cluster.cli.derivations import lines_about
 from ringrift_cluster.cli.output import ago, outcome_line, pairs, short
 from ringrift_cluster.protocol.models import ModelFilter, ModelQuery, ModelView, Remade, Remaking
-from statemachine.matches.tallies import score_of
-from statemachine.models import failed_tests_of, model_of
+from statemachine.models.registry import failed_tests_of, model_of
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.tallies import score_of
 
 
 class Fetched(msgspec.Struct, frozen=True):

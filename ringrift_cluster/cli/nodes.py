@@ -26,8 +26,8 @@ from ringrift_cluster.cli.table import Cells
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.errors import Conflict
 from ringrift_cluster.protocol.peers import GpuView, PeerFilter
-from statemachine import last_copies
-from statemachine.last_copies import LastCopies
+from statemachine.artifacts import last_copies
+from statemachine.artifacts.last_copies import LastCopies
 from statemachine.schema.peers import Peer
 
 #: how often the jobs of a draining node are checked

@@ -22,7 +22,7 @@ from ringrift_cluster.cli.context import EXIT_USAGE, CliCall, fail
 from ringrift_cluster.cli.output import print_text
 from ringrift_cluster.cli.table import Printable
 from ringrift_cluster.cli.versions import publish
-from statemachine.project_versions import ProjectVersion
+from statemachine.settings.projects import ProjectVersion
 
 
 def update(

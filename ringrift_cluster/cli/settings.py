@@ -17,10 +17,10 @@ from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import Template
 from statemachine.replica import Consistency
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 
 app = Group(
     help="""Settings of the cluster, the same on all nodes.
@@ -120,7 +120,7 @@ def remove(
 def _template(client: Client, name: str) -> Template | None:
     """A template; None when there is none that is good, of which the cluster says what is wrong."""
     try:
-        found = setting_texts.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
+        found = settings_codec.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
     except (NotFound, ValueError):
         return None
     assert isinstance(found, Template)  # the group says so
@@ -145,7 +145,7 @@ def seed(
     kept: list[str] = []
     level = call.client.status().feature_level  # also at a node of an earlier release
     for name, value in settings_profiles.settings(profile, level).items():
-        encoded = msgspec.Raw(setting_texts.encode(value).encode())
+        encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:
             call.client.change_setting(name, encoded, expected_version=0, by="bootstrap")
         except Conflict:

@@ -19,7 +19,7 @@ from ringrift_cluster.cli.output import ago
 from ringrift_cluster.cli.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, VersionView
-from statemachine.project_versions import PROJECT
+from statemachine.work.project_versions import PROJECT
 
 #: names of jobs and nodes in one cell
 NAMED = 2

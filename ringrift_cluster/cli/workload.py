@@ -36,9 +36,9 @@ from ringrift_cluster.cli.versions import use, versions
 from ringrift_cluster.controllers.work_defaults import renamed
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
-from statemachine import setting_texts
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersions
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.templates import Template
 
 app = Group(help="Programs and the templates that start them.")
 
@@ -82,7 +82,7 @@ def try_template(
             raise fail(f"the project {wanted.project} is tried on this machine; leave out --node.", EXIT_USAGE)
         if dry_run or folder is not None:
             raise fail("--dry-run and --folder are for a trial here, without --node.", EXIT_USAGE)
-        wish = Try(msgspec.Raw(setting_texts.encode(wanted).encode()), node, params, given, config, stop_after, grace)
+        wish = Try(msgspec.Raw(settings_codec.encode(wanted).encode()), node, params, given, config, stop_after, grace)
         _try_on_node(wish, call)
         return
     inputs = {name: Path(path).expanduser() for name, path in given.items()}

@@ -48,9 +48,9 @@ from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.protocol.tournaments import MatchGames, NewTournament
 from ringrift_cluster.protocol.trials import Try
 from ringrift_cluster.protocol.work import NewInput, NewWork, PendingPage, WorkFilter
-from statemachine.project_versions import ProjectVersion
 from statemachine.replica import Consistency
 from statemachine.settings import Machine, Rented
+from statemachine.settings.projects import ProjectVersion
 from statemachine.types import JobProgress, MatchResult, Needs, Output, Scope, Tally
 
 __all__ = [

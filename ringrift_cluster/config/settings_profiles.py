@@ -15,13 +15,14 @@ from enum import StrEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from statemachine import setting_levels, setting_texts
+from statemachine import feature_levels
 from statemachine import settings as st
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 WORKLOADS = "executors.workloads"
@@ -372,12 +373,12 @@ class Profile(StrEnum):
 def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
     """The settings of a profile by their names, as a cluster of that feature level takes them."""
     found = demo(level) if profile is Profile.DEMO else fleet(level)
-    return {name: setting_levels.as_known_at(value, level) for name, value in found.items()}
+    return {name: feature_levels.as_known_at(value, level) for name, value in found.items()}
 
 
 def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
     """Encoded commands that set what is not set yet."""
     return [
-        encode_command(ChangeSetting(name, setting_texts.encode(value), expected_version=0, by="bootstrap"))
+        encode_command(ChangeSetting(name, settings_codec.encode(value), expected_version=0, by="bootstrap"))
         for name, value in settings(profile, level).items()
     ]

@@ -7,15 +7,18 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from ringrift_cluster.controllers.training.window import window_games
-from statemachine import checkpoints, models, queries
-from statemachine.artifacts import models_in_plans
+from statemachine import queries
+from statemachine.artifacts.registry import models_in_plans
 from statemachine.commands import Command
 from statemachine.commands.artifacts import ForgetArtifact
-from statemachine.game_configs import Training
-from statemachine.project_versions import PROJECT
+from statemachine.models import registry as model_registry
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.models import ModelStatus
+from statemachine.settings.game_configs import Training
 from statemachine.state import State
+from statemachine.work import availability, checkpoints
+from statemachine.work.project_versions import PROJECT
+from statemachine.work.window import games_for, learnt_from
 
 #: files forgotten in one pass
 MAX_EXPIRED = 50
@@ -95,12 +98,12 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
     games, of which the user has no other copy. Files that no node can deliver count against neither, because training
     reads older files in their place.
     """
-    totals = queries.learnt_from(state, key)
+    totals = learnt_from(state, key)
     limit = window_games(training, totals.games_behind if totals else 0) * state.retention.window_multiple
     old = []
     served: dict[str, bool] = {}
     newer = newer_played = 0
-    for _, digest, config, games, imported, holders in queries.games_for(state, key):
+    for _, digest, config, games, imported, holders in games_for(state, key):
         if (newer if imported else newer_played) >= limit:
             if config == key:
                 old.append(digest)
@@ -108,7 +111,7 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
         if config != key:
             borrowed.add(digest)
         if holders not in served:
-            served[holders] = not queries.unserved(state, digest)
+            served[holders] = not availability.unserved(state, digest)
         if served[holders]:
             newer += games
             if not imported:
@@ -120,10 +123,10 @@ def _old_models(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
             yield digest, "the item that made this model again is deleted"
-    spare = models.deletable_models(state, key)
+    spare = model_registry.deletable_models(state, key)
     champion = state.models.get(queries.champion(state, key))
     # A candidate that could not be tested may be the best model, until a later one has won a test.
-    since = champion.seq if champion and not models.was_first(champion) else 0
+    since = champion.seq if champion and not model_registry.was_first(champion) else 0
     rejected = [
         row.digest for row in spare if row.status is _REJECTED or (row.status is _CANDIDATE and row.seq < since)
     ]

@@ -12,15 +12,16 @@ from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import known_names, similar
 from ringrift_cluster.controllers.work_items import taking
 from ringrift_cluster.old_clients.names import PARAMETERS
-from statemachine import heuristics, queries
+from statemachine import queries
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.work import AddWork, AddWork2
-from statemachine.game_configs import GameConfig, Stage
-from statemachine.program_templates import Template
+from statemachine.experiments import heuristics
 from statemachine.schema.work import Work
+from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Input, Needs, Take
-from statemachine.work import taken_by_workers
+from statemachine.work.queue import taken_by_workers
 
 #: inputs that a config has for the programs that read them
 FILES = {"model": queries.champion, WEIGHTS: heuristics.weights}

@@ -8,13 +8,13 @@ from itertools import chain
 from msgspec import structs
 
 from executors.jobs.templates import seed_of
-from statemachine import queries
 from statemachine.commands.work import AddWork, AddWork2
-from statemachine.game_configs import ParamsByGames, Stage
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import ParamsByGames, Stage
 from statemachine.state import State
 from statemachine.types import Input, Take
+from statemachine.work import availability
 
 #: an item that failed for good is made again after this time, under the next number
 RETRY_AFTER_MS = 600_000
@@ -34,7 +34,7 @@ def is_lost(state: State, digest: str) -> bool:
         return False
     holders = [state.peers.get(holder) for holder in row.holders]
     since = state.now_ms - GIVE_UP_AFTER_MS
-    return all(p is not None and p.status not in queries.REACHABLE and p.heard_at_ms <= since for p in holders)
+    return all(p is not None and p.status not in availability.REACHABLE and p.heard_at_ms <= since for p in holders)
 
 
 def is_available(state: State, digest: str) -> bool:

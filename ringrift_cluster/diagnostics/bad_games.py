@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 
 from ringrift_cluster.controllers.work_items import numbered
-from statemachine.removals import training_chain
+from statemachine.artifacts.removals import training_chain
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
-from statemachine.window_inputs import inputs_of
+from statemachine.work.window import inputs_of
 
 #: An error that mentions more files is listing the program's arguments.
 MAX_NAMED = 3

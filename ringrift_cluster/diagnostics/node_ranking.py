@@ -9,12 +9,12 @@ from ringrift_cluster.protocol.schedule import RankedNode
 from ringrift_cluster.scheduler.node_cache import nodes_of
 from ringrift_cluster.scheduler.node_selection import NodeOffer, demand_of, is_loaded, place_of
 from ringrift_cluster.scheduler.training_placement import TrainingDemand, look_for_training
-from statemachine.eligibility import WHOLE_GPU_TYPES
-from statemachine.project_versions import lacked_of
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Needs
+from statemachine.work.eligibility import WHOLE_GPU_TYPES
+from statemachine.work.project_versions import lacked_of
 
 
 def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:

@@ -9,12 +9,13 @@ from ringrift_cluster.controllers.work_items import again_at_ms, numbered
 from ringrift_cluster.diagnostics import bad_games
 from statemachine import queries
 from statemachine.alarms.failing import failing_selfplay
-from statemachine.game_configs import GameConfig
-from statemachine.matches.elo import target_reached
-from statemachine.matches.tallies import games_of
+from statemachine.evaluation.elo import target_reached
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import games_of
+from statemachine.work.window import learnt_from
 
 
 def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
@@ -30,7 +31,7 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
         return _made_again(state, key, name) or "the leader queues it in a moment"
     if name == "evaluation":
         return _idle_evaluation(state, key)
-    totals = queries.learnt_from(state, key)
+    totals = learnt_from(state, key)
     new = totals.new_games if totals else 0
     if name == "selfplay":
         if not queries.champion(state, key):

@@ -21,14 +21,15 @@ from ringrift_cluster.scheduler.node_cache import nodes_of
 from ringrift_cluster.scheduler.node_selection import demand_of
 from ringrift_cluster.scheduler.placement import Pass, next_pass
 from statemachine import queries
-from statemachine.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
-from statemachine.project_versions import lacked_of
 from statemachine.query_results import Reason, Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 from statemachine.types import Needs
+from statemachine.work import availability
+from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
+from statemachine.work.project_versions import lacked_of
 
 #: nodes that are asked about an item, and types and configs of items about a node; of more, some that are spread evenly
 MAX_ASKED = 1_000
@@ -151,7 +152,7 @@ class Reasons:
         if obstacle is None and not row.spec.template:
             said = [work_defaults.left_to_workers(state, row.spec), *work_defaults.unknown_words(state, row.spec)]
             return Obstacle("unclaimed", "; ".join(said))
-        return obstacle or input_obstacle(row, partial(queries.unserved, state)) or self._exclusive(row)
+        return obstacle or input_obstacle(row, partial(availability.unserved, state)) or self._exclusive(row)
 
     def _exclusive(self, row: Work) -> Obstacle | None:
         if row.work in self._next.given or self._next.could_run(row):

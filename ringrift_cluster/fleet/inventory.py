@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.members import DEFAULT_PORT, join_address
 from ringrift_cluster.protocol.fleet import ChangedMachine, Fleet, MachineChange, MachineView
-from statemachine import renting
+from statemachine.feature_levels import as_known_at
+from statemachine.nodes import rentals
 from statemachine.schema.cluster import Setting, Voters
 from statemachine.schema.peers import Peer, PeerStatus
-from statemachine.setting_levels import as_known_at
 from statemachine.settings import Machine
 from statemachine.state import State
 
@@ -110,7 +110,7 @@ def fleet(state: State) -> Fleet:
             )
         )
     taken = {peer.peer for peer in found.values()}
-    return Fleet(views, sorted(set(state.peers) - taken), renting.unknown(state.rentals, machines))
+    return Fleet(views, sorted(set(state.peers) - taken), rentals.unknown(state.rentals, machines))
 
 
 def _pairs(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:

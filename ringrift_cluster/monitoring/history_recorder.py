@@ -13,11 +13,11 @@ from ringrift_cluster.monitoring import trends
 from ringrift_cluster.monitoring.figures import MAX_CONFIGS, counter_of, figures, growth, strength, totals
 from ringrift_cluster.monitoring.history_store import MINUTE_S, HistoryStore
 from ringrift_cluster.monitoring.ratings import Ratings
-from statemachine.matches.elo import champion_among, table_of
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import champion_among, table_of
 from statemachine.query_results import Alarm
 from statemachine.replica import Replica, ReplicaError
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 
 log = logging.getLogger("ringrift.history")
 

@@ -9,11 +9,11 @@ from itertools import islice
 from ringrift_cluster.diagnostics.why import MAX_ITEMS, Reasons, at_best
 from ringrift_cluster.scheduler.placement import LONG_MS
 from statemachine.alarms.current import MAX_EXPLAINED
-from statemachine.eligibility import item_obstacle, placement_obstacle
-from statemachine.project_versions import lacked_of
 from statemachine.query_results import Alarm
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
+from statemachine.work.eligibility import item_obstacle, placement_obstacle
+from statemachine.work.project_versions import lacked_of
 
 #: a config that waits while others run is an alarm after so many times `timing.alarm_after_ms`
 STARVED_FACTOR = 10

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ringrift_cluster.controllers.experiments.branch_results import Pool
-from statemachine.matches.elo import PINNED, models_among, rankings
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import PINNED, models_among, rankings
 from statemachine.query_results import Ranking
+from statemachine.tallies import ConfigResults
 
 #: how often the truth is outside of an interval that is shown
 INTERVAL_ERROR = 0.05

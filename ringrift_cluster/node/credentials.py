@@ -29,11 +29,11 @@ from ringrift_cluster.connections.voters import describe_refusal
 from ringrift_cluster.protocol.http_errors import describe_error, text_of
 from ringrift_cluster.protocol.tokens import Joining
 from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from statemachine.cluster.tokens import node_token_name
 from statemachine.commands import encode_command
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.errors import Rejected
 from statemachine.replica import Replica, ReplicaError
-from statemachine.tokens import node_token_name
 from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.credentials")

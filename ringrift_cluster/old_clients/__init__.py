@@ -14,7 +14,7 @@ Elsewhere, because packages that stand below this one need it, or because it is 
 | what they know | where |
 |---|---|
 | Python modules | `statemachine/old_names.py` |
-| rows, commands and settings of released feature levels | `Since` in `statemachine/setting_levels.py` |
+| rows, commands and settings of released feature levels | `Since` in `statemachine/feature_levels.py` |
 | selfplay whose parameters stand beside its fields | `start_selfplay` in `ringrift_cluster/api/routes/work.py` |
 | `capabilities` of a claim, `participants` of a tournament on hosts | second fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |

@@ -13,9 +13,9 @@ from msgspec import Struct, inspect
 from executors.text import files as text_files
 from executors.text.suggestions import known_names
 from ringrift_cluster.old_clients.names import FIELDS
-from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE
-from statemachine.setting_levels import NEWEST, type_at
+from statemachine.feature_levels import NEWEST, type_at
+from statemachine.settings import codec as settings_codec
 from statemachine.types import HEX, HEX_OR_NOTHING, NAME
 
 T = TypeVar("T")
@@ -77,11 +77,11 @@ def decode_values(given: Any, kind: type[T]) -> T:
 def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
     """`setting_texts.decode` with the known fields in its error. Raises ValueError."""
     try:
-        return setting_texts.decode(name, value, level)
+        return settings_codec.decode(name, value, level)
     except ValueError as error:
         if not isinstance(error.__cause__, msgspec.MsgspecError):
             raise
-        kind = type_at(setting_texts.GROUPS[name.partition("/")[0]], level)
+        kind = type_at(settings_codec.GROUPS[name.partition("/")[0]], level)
         raise ValueError(f"setting {name}: {describe_error(error.__cause__, kind)}") from error.__cause__
 
 

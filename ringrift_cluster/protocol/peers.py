@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Cursor, Requested, View
-from statemachine.last_copies import LastCopies
+from statemachine.artifacts.last_copies import LastCopies
 from statemachine.query_results import Why
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer

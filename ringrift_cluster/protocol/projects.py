@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from ringrift_cluster.protocol.base import Requested
-from statemachine.project_versions import ProjectVersion
+from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Short, Text
 
 

@@ -14,9 +14,9 @@ from executors.jobs import templates
 from executors.text import numbers
 from executors.text.suggestions import known_names
 from ringrift_cluster.protocol.base import as_text
-from statemachine import setting_texts
 from statemachine.errors import UNDECODABLE
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 
 #: the last object on the path of a parameter
 PARAMS = "params"
@@ -78,7 +78,7 @@ def unread(path: str, name: str, template: Template) -> str:
 
 def _is_good(name: str, value: object) -> bool:
     try:
-        setting_texts.decode(name, msgspec.json.encode(value).decode())
+        settings_codec.decode(name, msgspec.json.encode(value).decode())
     except ValueError:
         return False
     return True

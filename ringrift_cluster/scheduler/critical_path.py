@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from statemachine.matches.validations import CALIBRATION_PREFIX, validations
-from statemachine.queries import learnt_from
+from statemachine.evaluation.validations import CALIBRATION_PREFIX, validations
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.populations import ROUND
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.work.window import learnt_from
 
 #: for so long after one step towards a verdict placement waits for the next one to be queued
 NEXT_STEP_MS = 2_000

@@ -9,13 +9,13 @@ from itertools import islice
 
 from msgspec import Struct
 
-from statemachine.matches.elo import rankings
-from statemachine.matches.tallies import ConfigResults
-from statemachine.models import promoting_test
+from statemachine.accounting.speeds import HOUR_MS
+from statemachine.evaluation.elo import rankings
+from statemachine.models.registry import promoting_test
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import ModelStatus
-from statemachine.speeds import HOUR_MS
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
 #: the latest judged models of a config that are looked at, and the fewest that say something

@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from ringrift_cluster.scheduler.critical_path import Awaited, awaited
 from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_terms, progress
-from statemachine import usage
+from statemachine.accounting import usage
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State

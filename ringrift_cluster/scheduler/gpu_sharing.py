@@ -15,12 +15,12 @@ from functools import cache, lru_cache
 from statistics import median
 
 from ringrift_cluster.scheduler.gpu_performance import gpu_power
-from statemachine import speeds
-from statemachine.eligibility import free_gpus, placement_obstacle
+from statemachine.accounting import speeds
 from statemachine.schema.figures import Speed
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 from statemachine.types import Gpu, Needs
+from statemachine.work.eligibility import free_gpus, placement_obstacle
 
 #: types of work whose GPUs are shared so; others may share them as far as memory goes
 SHARING = frozenset({"selfplay", "evaluation"})

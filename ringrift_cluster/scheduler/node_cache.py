@@ -15,7 +15,7 @@ from ringrift_cluster.scheduler.gpu_performance import gpu_powers
 from ringrift_cluster.scheduler.gpu_sharing import most_jobs, target_of
 from ringrift_cluster.scheduler.node_selection import Demand, Rooms, is_loaded, look_for_work
 from ringrift_cluster.scheduler.training_placement import look_for_training
-from statemachine import quarantine
+from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State

@@ -17,15 +17,15 @@ from typing import Generic, NamedTuple, TypeVar
 from ringrift_cluster.scheduler.gpu_affinity import Suited, size_of
 from ringrift_cluster.scheduler.gpu_performance import gpu_powers
 from ringrift_cluster.scheduler.gpu_sharing import SHARING
-from statemachine import quarantine
-from statemachine.eligibility import WHOLE_GPU_TYPES, placeable_gpus, placement_obstacle
-from statemachine.project_versions import lacked_of
+from statemachine.indexes.sorted_tuples import SortedTuples
+from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.peers import Peer
 from statemachine.schema.work import Work
-from statemachine.sorted_tuples import SortedTuples
 from statemachine.state import State
 from statemachine.types import Needs
+from statemachine.work.eligibility import WHOLE_GPU_TYPES, placeable_gpus, placement_obstacle
+from statemachine.work.project_versions import lacked_of
 
 #: nodes with inputs of an item that are compared, where several suit it equally well
 MAX_ALIKE = 64

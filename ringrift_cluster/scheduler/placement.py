@@ -30,15 +30,15 @@ from ringrift_cluster.scheduler.node_cache import nodes_of
 from ringrift_cluster.scheduler.node_selection import Demand, NodeRoom, demand_of, placeholder_job
 from ringrift_cluster.scheduler.queue_order import Turns
 from ringrift_cluster.scheduler.training_placement import TrainingDemand, outsizes, training_rooms
-from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.work import PlaceWork
-from statemachine.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
 from statemachine.indexes.work import WorkClass
-from statemachine.project_versions import lacked_of
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State
+from statemachine.work import availability
+from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
+from statemachine.work.project_versions import lacked_of
 
 #: placements in one pass
 MAX_PLACEMENTS = 128
@@ -141,7 +141,7 @@ class Pass:
         self.old_first = seed_of(str(state.cluster.fence)) % TURNS == 0
         # A reservation must last until jobs have ended, so the turn of old large items is a period instead of a pass.
         self.old_large_first = state.now_ms // LONG_MS % TURNS == TURNS - 1
-        self.unserved = cache(partial(queries.unserved, state))
+        self.unserved = cache(partial(availability.unserved, state))
         kept = training_rooms(state, nodes.for_trainings, self.balance)
         self.has_room = {training.work for training, _ in kept}
         for training, room in kept:

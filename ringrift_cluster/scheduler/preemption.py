@@ -6,9 +6,9 @@ from ringrift_cluster.scheduler.node_cache import nodes_of
 from ringrift_cluster.scheduler.training_placement import overdue, training_rooms
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
-from statemachine.eligibility import WHOLE_GPU_TYPES
 from statemachine.schema.jobs import Desired
 from statemachine.state import State
+from statemachine.work.eligibility import WHOLE_GPU_TYPES
 
 
 def preempt_selfplay(state: State) -> list[Command]:

@@ -20,8 +20,13 @@ from ringrift_cluster.scheduler.critical_path import Awaited, awaited
 from ringrift_cluster.scheduler.fair_share import Balance
 from ringrift_cluster.scheduler.gpu_performance import gpu_powers
 from ringrift_cluster.scheduler.node_selection import NodeOffer, NodeRoom, Rooms, placeholder_job
-from statemachine import queries
-from statemachine.eligibility import (
+from statemachine.schema.jobs import Desired, Job
+from statemachine.schema.peers import Peer
+from statemachine.schema.work import Work
+from statemachine.state import State
+from statemachine.types import Needs
+from statemachine.work import availability
+from statemachine.work.eligibility import (
     WHOLE_GPU_TYPES,
     input_obstacle,
     item_obstacle,
@@ -29,12 +34,7 @@ from statemachine.eligibility import (
     placeable_gpus,
     placement_obstacle,
 )
-from statemachine.project_versions import lacked_of
-from statemachine.schema.jobs import Desired, Job
-from statemachine.schema.peers import Peer
-from statemachine.schema.work import Work
-from statemachine.state import State
-from statemachine.types import Needs
+from statemachine.work.project_versions import lacked_of
 
 #: pending trainings of a config among which one is searched that lacks nothing but room
 LOOKED = 1_000
@@ -57,7 +57,7 @@ class TrainingDemand(NamedTuple):
 def training_rooms(state: State, rooms: Rooms[TrainingDemand], balance: Balance) -> list[tuple[Work, NodeRoom]]:
     """The first training of each config that lacks nothing but room, and its room, while trainings have their share."""
     found: list[tuple[Work, NodeRoom]] = []
-    unserved = cache(partial(queries.unserved, state))
+    unserved = cache(partial(availability.unserved, state))
     unmet: set[tuple[Needs, tuple[str, ...]]] = set()
     for work_type, _, group in state.index.groups():
         if work_type not in WHOLE_GPU_TYPES:

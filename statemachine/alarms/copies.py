@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine import artifact_copies, costs, last_copies
-from statemachine.last_copies import COPY_MS
-from statemachine.queries import REACHABLE
+from statemachine.accounting import costs
+from statemachine.artifacts import last_copies, replication
+from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.query_results import Alarm
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
+from statemachine.work.availability import REACHABLE
 
 
 def alarms(state: State) -> Iterator[Alarm]:
@@ -59,11 +60,11 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     New models and new storage nodes get `COPY_MS` to catch up. A model without any holder is lost, not
     under-replicated: no copy can be made of it.
     """
-    storage = artifact_copies.designated_storage(state)
+    storage = replication.designated_storage(state)
     settled_ms = state.now_ms - COPY_MS
     stores = state.index.store_nodes.keys() | {holder for holder in state.index.held if holder.startswith(STORE)}
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)
-    wanted = min(artifact_copies.wanted_copies(state, "model"), possible)
+    wanted = min(replication.wanted_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
     candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, wanted)))
     short = [row for row in candidates if row.holders and row.created_at_ms <= settled_ms]

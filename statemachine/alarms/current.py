@@ -6,14 +6,15 @@ from collections.abc import Iterator
 from itertools import islice
 
 from statemachine.alarms import copies, deviations, failing, learning, orphans, rented_machines
-from statemachine.matches.gauntlets import watch_of
-from statemachine.matches.validations import untested
-from statemachine.queries import REACHABLE, champion, champions, unserved
+from statemachine.evaluation.gauntlets import watch_of
+from statemachine.evaluation.validations import untested
+from statemachine.queries import champion, champions
 from statemachine.query_results import Alarm
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.peers import OWNED
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
+from statemachine.work.availability import REACHABLE, unserved
 
 #: work types and nodes that an alarm explains; the others are only counted
 MAX_EXPLAINED = 3

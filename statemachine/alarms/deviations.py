@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice
 
-from statemachine.matches.tallies import bins_of, sum_histograms
 from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
+from statemachine.tallies import bins_of, sum_histograms
 
 #: pairs of players that are compared, the latest ones
 LATEST_PAIRS = 64

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from itertools import islice, pairwise
 
-from statemachine.matches.elo import target_reached
+from statemachine.evaluation.elo import target_reached
 from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from statemachine.queries import REACHABLE
 from statemachine.query_results import Alarm
 from statemachine.state import State
+from statemachine.work.availability import REACHABLE
 
 MAX_NAMED = 3
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from statemachine import last_copies
+from statemachine.artifacts import last_copies
+from statemachine.nodes.rentals import left_alone, unknown
 from statemachine.query_results import Alarm
-from statemachine.renting import left_alone, unknown
 from statemachine.state import State
 
 #: a machine that was given back and has no job is gone after this time, or something is wrong

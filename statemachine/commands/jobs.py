@@ -66,7 +66,7 @@ class RestartJob(Base, frozen=True, tag="job.restart"):
 
 
 class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
-    """Register a checkpoint of a running job, held by its node. `statemachine.checkpoints` says which are kept."""
+    """Register a checkpoint of a running job, held by its node. `statemachine.work.checkpoints` says which are kept."""
 
     job: Ref
     fence: Natural

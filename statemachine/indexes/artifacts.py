@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from statemachine.indexes.groups import update_sorted
+from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.artifacts import Artifact
-from statemachine.sorted_tuples import SortedTuples
 
 #: A games file as (seq, digest, config, games, whether it was imported, its holders as one string). Retention reads
 #: every file of a window in each pass, and looking up tens of thousands of rows would hold up the consensus thread.

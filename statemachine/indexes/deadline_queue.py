@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from heapq import heapify, heappop, heappush
 
-from statemachine.deadlines import DUE_TIMES
+from statemachine.indexes.deadlines import DUE_TIMES
 
 
 class DeadlineQueue:

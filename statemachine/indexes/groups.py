@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, TypeVar
 
-from statemachine.sorted_tuples import SortedTuples
+from statemachine.indexes.sorted_tuples import SortedTuples
 
 K = TypeVar("K")
 P = TypeVar("P", bound=tuple[object, ...])

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine.matches.tallies import added, bins_of, flipped, sum_histograms
 from statemachine.schema.matches import Match, PairStanding
+from statemachine.tallies import added, bins_of, flipped, sum_histograms
 
 #: how the items and matches of repeated evaluations begin, and why these are void: they only check another match
 AUDIT, AUDIT_OF = "audit/", "repeats "

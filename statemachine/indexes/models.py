@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from statemachine.indexes.branches import BranchIndexes
 from statemachine.indexes.groups import update_members, update_of_config, update_sorted
-from statemachine.matches.tallies import ConfigResults
+from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.branches import Branch
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
-from statemachine.sorted_tuples import SortedTuples
+from statemachine.tallies import ConfigResults
 
 #: looking a member up on its class costs a Python call
 _CHAMPION = ModelStatus.CHAMPION

@@ -9,9 +9,9 @@ from msgspec import UNSET
 from statemachine.commands.work import AddWork
 from statemachine.indexes.deadline_queue import DeadlineQueue
 from statemachine.indexes.groups import count, update_members, update_sorted
+from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema.jobs import LIVE_JOB, Desired, Job
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
-from statemachine.sorted_tuples import SortedTuples
 from statemachine.types import Needs
 
 _OPEN = tuple(status for status in WorkStatus if status in OPEN_WORK)

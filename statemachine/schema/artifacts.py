@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
 
 #: the kind of files with weights of a heuristic, and the name of that player
 HEURISTIC = "heuristic"

@@ -6,11 +6,11 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
 
 
 class Spent(Struct, frozen=True, gc=False):
-    """What a config has spent on learning, as `statemachine.spending` counts it."""
+    """What a config has spent on learning, as `statemachine.accounting.spending` counts it."""
 
     #: on the fastest machine, in milliseconds
     machine_ms: int = 0

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
 from statemachine.types import MatchResult, Tally
 
 

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from msgspec import UNSET, Struct, UnsetType
 
+from statemachine.feature_levels import Since
 from statemachine.schema.figures import Spent
-from statemachine.setting_levels import Since
 from statemachine.types import Evidence, TextEnum
 
 

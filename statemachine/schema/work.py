@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.commands.work import AddWork
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
 from statemachine.types import Take, TextEnum
 
 
@@ -93,7 +93,7 @@ class Work(Struct, frozen=True, gc=False):
     kept: Annotated[tuple[str, ...] | UnsetType, Since(3)] = UNSET
     #: it makes a model again
     reproduces: Annotated[Reproduces | UnsetType, Since(3)] = UNSET
-    #: the digests of the games files that it reads in addition to `spec.inputs`, oldest first; see `window_inputs`
+    #: the digests of the games files that it reads in addition to `spec.inputs`, oldest first; see `work.window`
     window: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
 
     @property

@@ -19,13 +19,13 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.target_elo import fit_inputs
 from ringrift_cluster.controllers.manager import POLICIES
 from ringrift_cluster.monitoring.alarms import all_alarms
-from statemachine import setting_texts
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.machine import StateMachine
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 from tests.bench.results import machine as hardware
@@ -40,7 +40,7 @@ def aged_state(models: int = 6_000, files: int = 30_000) -> StateMachine:
     machine = aged(size)
     (key,) = names(size)
     config = replace(machine.state.configs()[key], target_elo=4_000)
-    _apply(machine, ChangeSetting(f"config/{key}", setting_texts.encode(config)))
+    _apply(machine, ChangeSetting(f"config/{key}", settings_codec.encode(config)))
     return machine
 
 

@@ -26,10 +26,10 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Files, Process, Services
 from ringrift_cluster.protocol.status import AgentStatus
-from statemachine import setting_texts
 from statemachine import settings as st
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
 
@@ -42,7 +42,7 @@ class NoHeartbeats:
 def serve(port_of: socket.socket, folder: str) -> None:
     replica = MemoryReplica()
     replica.run(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
-    replica.run(ChangeSetting("limits", setting_texts.encode(st.Limits(pending_per_class=10**9))))
+    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))
     services = Services(
         replica=replica,
         heartbeats=NoHeartbeats(),

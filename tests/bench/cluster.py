@@ -19,9 +19,9 @@ import httpx
 import msgspec
 import psutil
 
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.settings import codec as settings_codec
 from tests.bench.results import Results
 from tests.bench.wire import Step, closed_loop, post
 from tests.support.cluster import TestCluster
@@ -72,7 +72,7 @@ def voters() -> Iterator[TestCluster]:
         try:
             cluster.start()
             cluster.leader().propose(
-                ChangeSetting("limits", setting_texts.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
+                ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
             )
             yield cluster
         finally:

@@ -32,12 +32,12 @@ from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import boot_id
 from executors.process import control as process_control
 from executors.process import shim, shim_client
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
 from statemachine.settings import Timing
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
 from tests.executors.memory import MemoryCluster, eventually
 from tests.support.cluster import TestCluster
@@ -158,7 +158,7 @@ def follower(folder: Path, jobs: int) -> None:
         used("follower, idle", process)
         argv = ("/bin/sleep", "600")
         one.propose(
-            ChangeSetting("template/sleep", setting_texts.encode(Template(argv=argv))),
+            ChangeSetting("template/sleep", settings_codec.encode(Template(argv=argv))),
             *(AddWork(f"w{number}", "task", template="sleep") for number in range(jobs)),
         )
         deadline = time.monotonic() + 120

@@ -12,10 +12,10 @@ from executors.workloads.engines import PolicyOnly
 from executors.workloads.evaluation import Openings, play_out, score, seatings
 from executors.workloads.search import Network
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES
-from statemachine.matches.elo import rankings
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import rankings
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
+from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 from tests.bench import strength
 

@@ -28,8 +28,8 @@ from msgspec.structs import replace
 
 from ringrift_cluster.raft.options import VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine import setting_texts, snapshot_format
 from statemachine import settings as st
+from statemachine import snapshot_format
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
@@ -39,6 +39,7 @@ from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Needs
 from tests.bench.api_requests import one_connection
 from tests.bench.state_machine import processor
@@ -92,7 +93,7 @@ def rows(items: int, ended: float) -> Tables:
         artifacts.append(file)
     limits = st.Limits(pending_per_class=10**9)
     made = StateMachine()
-    made.apply(1, 1, encode_entry(1, 0, [encode_command(ChangeSetting("limits", setting_texts.encode(limits)))]))
+    made.apply(1, 1, encode_entry(1, 0, [encode_command(ChangeSetting("limits", settings_codec.encode(limits)))]))
     return {
         "cluster": [replace(made.state.cluster, clock_ms=items, seq=2 * items + 2, fence=items + 1)],
         "settings": list(made.state.settings.values()),
@@ -148,7 +149,7 @@ async def written(folder: Path, members: str, items: int, ended: float) -> None:
         await replica.propose([])
         await replica.read(lambda state: state.load(rows(items, ended)))
         await replica.propose(
-            [encode_command(ChangeSetting("limits", setting_texts.encode(st.Limits(pending_per_class=10**9))))]
+            [encode_command(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9))))]
         )
         await replica.snapshot_file(0)
     finally:

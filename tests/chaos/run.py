@@ -22,11 +22,11 @@ from typing import Any
 
 import psutil
 
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Restart, Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Restart, Template
 from tests.chaos.checks import lives, miscounted, overlaps
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
@@ -92,9 +92,9 @@ class Chaos:
         template = Template(argv=argv, require_outputs=("games",), require_counts=("games",), restart=RESTART)
         leader = self.cluster.leader()
         leader.propose(
-            ChangeSetting("timing", setting_texts.encode(TIMING)),
-            ChangeSetting("limits", setting_texts.encode(LIMITS)),
-            ChangeSetting("template/chaos", setting_texts.encode(template)),
+            ChangeSetting("timing", settings_codec.encode(TIMING)),
+            ChangeSetting("limits", settings_codec.encode(LIMITS)),
+            ChangeSetting("template/chaos", settings_codec.encode(template)),
         )
         rng = self._rng
         items = [

@@ -17,7 +17,7 @@ import ringrift_cluster
 from ringrift_cluster.client import Client, NewWork
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet import wheel
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from tests.support.cluster import WORKLOAD, eventually, free_ports
 from tests.support.libraries import lend_libraries
 from tests.support.sshd import KINDS, Sshd, missing

@@ -11,10 +11,10 @@ import httpx
 import pytest
 
 from executors.process import shim
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.cluster import TestCluster, eventually
 from tests.support.sshd import Sshd
 
@@ -51,7 +51,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
             argv=("{python}", str(play), "{participant_a}", "{participant_b}", "{games}", str(folder / "hold")),
             summary=r"score (?P<wins_a>\d+)-(?P<draws>\d+)-(?P<wins_b>\d+)",
         )
-        changes = [ChangeSetting("template/tournament", setting_texts.encode(template))]
+        changes = [ChangeSetting("template/tournament", settings_codec.encode(template))]
         for number, server in enumerate(servers, 1):
             host = st.Host(
                 gateway="f1",
@@ -64,7 +64,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
                 root=str(folder / "roots"),
                 slots=2,
             )
-            changes.append(ChangeSetting(f"host/h{number}", setting_texts.encode(host)))
+            changes.append(ChangeSetting(f"host/h{number}", settings_codec.encode(host)))
         made.leader().propose(*changes)
         yield made, folder
     finally:

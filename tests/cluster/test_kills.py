@@ -10,10 +10,10 @@ from typing import Any
 import psutil
 import pytest
 
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.templates import Template
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.load import acknowledged
 
@@ -86,8 +86,8 @@ def test_a_tournament_goes_on_when_the_leader_is_killed_in_the_middle_of_a_round
     arena = Template(argv=words, summary=r"(?P<wins>\d+) wins, (?P<losses>\d+) losses")
     leader = cluster.leader()
     settings = (
-        ChangeSetting("template/arena", setting_texts.encode(arena)),
-        ChangeSetting("config/go9_2p", setting_texts.encode(game)),
+        ChangeSetting("template/arena", settings_codec.encode(arena)),
+        ChangeSetting("config/go9_2p", settings_codec.encode(game)),
     )
     leader.propose(*settings)
     follower = cluster.nodes["f1"]

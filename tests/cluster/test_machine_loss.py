@@ -12,11 +12,11 @@ from typing import Any
 import psutil
 import pytest
 
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
 from statemachine.settings import Artifacts, Timing
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
@@ -71,10 +71,10 @@ def test_a_job_whose_machine_is_killed_resumes_elsewhere_from_its_last_uploaded_
 ) -> None:
     voter = cluster.nodes["v1"]
     voter.propose(
-        ChangeSetting("timing", setting_texts.encode(TIMING)),
+        ChangeSetting("timing", settings_codec.encode(TIMING)),
         # The periodic copying of files must not be what saves the checkpoint.
-        ChangeSetting("artifacts", setting_texts.encode(Artifacts(collect_ms=3_600_000))),
-        ChangeSetting("template/counts", setting_texts.encode(Template(argv=(sys.executable, "-c", COUNTS)))),
+        ChangeSetting("artifacts", settings_codec.encode(Artifacts(collect_ms=3_600_000))),
+        ChangeSetting("template/counts", settings_codec.encode(Template(argv=(sys.executable, "-c", COUNTS)))),
         AddWork("w", "task", template="counts"),
     )
     uploaded: set[str] = set()

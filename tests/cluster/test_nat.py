@@ -16,10 +16,10 @@ from typing import Any
 import httpx
 import pytest
 
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.nemesis.cluster import NemesisCluster
 from tests.nemesis.credentials import Credentials
 from tests.nemesis.links import SHUT, towards
@@ -78,9 +78,9 @@ class HiddenCluster(NemesisCluster):
         template = Template(argv=("{python}", str(talker), "{until}"), require_outputs=("games",))
         files = st.Artifacts(collect_ms=200, manifest_age_ms=200, push_after_ms=400)
         self.leader().propose(
-            ChangeSetting("timing", setting_texts.encode(timing)),
-            ChangeSetting("artifacts", setting_texts.encode(files)),
-            ChangeSetting("template/talker", setting_texts.encode(template)),
+            ChangeSetting("timing", settings_codec.encode(timing)),
+            ChangeSetting("artifacts", settings_codec.encode(files)),
+            ChangeSetting("template/talker", settings_codec.encode(template)),
         )
 
     def command(self, place: str, *arguments: str) -> subprocess.Popen[str]:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
@@ -57,7 +57,7 @@ def running_on(cluster: TestCluster) -> NodeProcess:
     voter = cluster.nodes["v1"]
     argv = (sys.executable, "-c", RESUMES.replace("{", "{{").replace("}", "}}"))
     voter.propose(
-        ChangeSetting("template/resumes", setting_texts.encode(Template(argv=argv))),
+        ChangeSetting("template/resumes", settings_codec.encode(Template(argv=argv))),
         AddWork("w", "task", template="resumes"),
     )
 

@@ -14,10 +14,10 @@ import pytest
 
 from ringrift_cluster.security.secret_text import fresh_secret, hash_of
 from ringrift_cluster.security.tls import TlsFiles, client_context
-from statemachine import setting_texts
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.cluster import WORKLOAD, NodeProcess, eventually, free_ports
 from tests.support.pki import Authority
 
@@ -91,7 +91,7 @@ def guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guarded
 def work_on(guarded: Guarded) -> None:
     """An item is run by the voter; while it runs, its processes are looked at."""
     template = Template(argv=("{python}", str(WORKLOAD), "--games", "2", "--seconds", "2", "--name", "{work}"))
-    command = encode_command(ChangeSetting("template/stand-in", setting_texts.encode(template)))
+    command = encode_command(ChangeSetting("template/stand-in", settings_codec.encode(template)))
     headers = {"content-type": "application/msgpack"}
     body = msgspec.msgpack.encode([command])
     answer = guarded.http.post(

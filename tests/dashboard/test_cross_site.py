@@ -13,11 +13,11 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 
-from statemachine import setting_texts
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.dashboard.conftest import REBOUND
 from tests.dashboard.page import Page
 from tests.support.cluster import NodeProcess, TestCluster
@@ -84,7 +84,7 @@ def attack(page: Page, node: str) -> Any:
     """Have the page that is open run a program on a node."""
     template = Template(argv=("id",))
     commands = (
-        ChangeSetting("template/taken", setting_texts.encode(template)),
+        ChangeSetting("template/taken", settings_codec.encode(template)),
         AddWork(work="taken", work_type="export", template="taken"),
     )
     body = msgspec.msgpack.encode([encode_command(one) for one in commands])

@@ -12,7 +12,7 @@ from executors.agent.game_program import GameProgram
 from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from tests.dashboard.page import Page
 from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401 - a fixture
 from tests.support.cluster import eventually

@@ -13,9 +13,9 @@ from executors.agent.context import AgentOptions
 from executors.machine.disk_floor import DiskFloor
 from executors.process import control as process_control
 from executors.process import shim
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Job
 from statemachine.settings import Timing
+from statemachine.settings.templates import Template
 from tests.executors.memory import QUICK, MemoryCluster, eventually
 
 NO_FLOOR = DiskFloor(percent=0.0, free_bytes=0)

@@ -20,9 +20,9 @@ from executors.process import shim
 from executors.storage.store import BlobStore
 from statemachine import settings
 from statemachine.commands.peers import JoinPeer
-from statemachine.program_templates import Template
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Timing
+from statemachine.settings.templates import Template
 from statemachine.types import PeerFacts
 from tests.executors.agents import program
 from tests.executors.memory import QUICK, MemoryCluster, eventually

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from statemachine import setting_texts
 from statemachine.commands import Command, decode_command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
@@ -15,11 +14,12 @@ from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Code, Done, Refused, Result
 from statemachine.machine import StateMachine
-from statemachine.program_templates import Template
 from statemachine.replica import Configuration, NoLeader, OutcomeUnknown, Proposed, Read, ReplicaStatus, VoterState
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.settings import Timing
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Beat, Input, Needs, VoterInfo
 
@@ -71,7 +71,7 @@ class MemoryCluster:
         return results
 
     def setting(self, name: str, value: Template | Timing) -> None:
-        self.must(ChangeSetting(name, setting_texts.encode(value)))
+        self.must(ChangeSetting(name, settings_codec.encode(value)))
 
     def add(
         self,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from statemachine.program_templates import Restart
 from statemachine.schema.jobs import Job
+from statemachine.settings.templates import Restart
 from tests.executors.agents import Node, program
 from tests.executors.memory import MemoryCluster
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 MANUAL = Path(__file__).parents[2] / "docs/engine.md"
 

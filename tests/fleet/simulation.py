@@ -15,11 +15,11 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.scheduler.gpu_performance import gpu_power
+from statemachine.accounting.speeds import params_of
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.schema.jobs import Desired, Job
-from statemachine.speeds import params_of
 from statemachine.types import Gpu, PeerFacts
 from tests.support.fleet import Fleet
 

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.settings import codec as settings_codec
 from tests.nemesis.credentials import Credentials
 from tests.nemesis.network import Network, mounted, unmount
 from tests.support.cluster import NodeProcess, TestCluster, eventually
@@ -146,7 +146,7 @@ class NemesisCluster(TestCluster):
             lease_ms={"default": round(LEASE_S * 1000)},
             grace_ms=100,
         )
-        self.leader().propose(ChangeSetting("timing", setting_texts.encode(timing)))
+        self.leader().propose(ChangeSetting("timing", settings_codec.encode(timing)))
 
     def stop(self) -> None:
         for node in self.nodes.values():

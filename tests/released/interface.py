@@ -40,7 +40,7 @@ from ringrift_cluster.connections.limits import Connections
 from ringrift_cluster.node.lifecycle import LoopMonitor
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.security.tls import Tls
-from statemachine import setting_texts
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate
 from tests.ringrift_cluster.raft.loopback import Loopback
@@ -173,7 +173,7 @@ def offered() -> dict[str, Any]:
         "metrics": sorted(metrics(samples)),
         "client": library(client),
         "node settings": sorted(Settings.model_fields),
-        "cluster settings": {name: sorted(group.__struct_fields__) for name, group in setting_texts.GROUPS.items()},
+        "cluster settings": {name: sorted(group.__struct_fields__) for name, group in settings_codec.GROUPS.items()},
         "variables": variables(),
         "workloads": workloads(),
     }

@@ -22,12 +22,12 @@ from typing import Any
 import httpx
 import msgspec
 
-from statemachine import setting_texts
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.tokens import CreateToken
-from statemachine.program_templates import Template
 from statemachine.replica import Proposed
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.types import Scope
 from tests.released.interface import metrics, offered, types
 from tests.ringrift_cluster.api.conftest import populate
@@ -61,7 +61,7 @@ def record(into: Path) -> None:
             program = Path(shutil.copy(WORKLOAD, scratch))
             template = Template(argv=("{python}", str(program), "--games", "{games}"), require_outputs=("games",))
             voter = cluster.nodes["v1"]
-            run(voter, ChangeSetting("template/games", setting_texts.encode(template)))
+            run(voter, ChangeSetting("template/games", settings_codec.encode(template)))
             item = {"work_id": "real", "work_type": "games", "template": "games", "params": {"games": "3"}}
             voter.post("/work/add", item).raise_for_status()
             eventually(lambda: voter.get("/work/real")["work"]["status"] == "completed", "the item to be done")

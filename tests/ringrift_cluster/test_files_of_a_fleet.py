@@ -14,7 +14,7 @@ import pytest
 from executors.storage.fetch import FetchFailed, FetchTimeouts
 from ringrift_cluster.client import AsyncClient, NotFound, Refused
 from ringrift_cluster.client.operations.files import PIECE_BYTES
-from statemachine import artifact_copies
+from statemachine.artifacts import replication
 from statemachine.commands import decode_command
 from statemachine.commands.artifacts import (
     AddHolder,
@@ -185,7 +185,7 @@ def test_a_sync_that_is_asked_for_happens_at_once_on_every_node(tmp_path: Path) 
 def test_a_machine_whose_end_is_near_sends_its_newest_files_in_the_same_look(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(artifact_copies.plan_copies, "__defaults__", (0, 2))
+    monkeypatch.setattr(replication.plan_copies, "__defaults__", (0, 2))
 
     async def go(made: Site) -> None:
         made.rules('{"collect_ms": 3600000, "push_after_ms": 3600000}')
@@ -202,7 +202,7 @@ def test_a_machine_whose_end_is_near_sends_its_newest_files_in_the_same_look(
 
 
 def test_a_copy_becomes_due_whatever_part_of_the_rows_it_is_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(artifact_copies.plan_copies, "__defaults__", (0, 2))
+    monkeypatch.setattr(replication.plan_copies, "__defaults__", (0, 2))
 
     async def go(made: Site) -> None:
         made.rules(RULES % 300)
@@ -224,7 +224,7 @@ def test_copies_that_fail_each_time_leave_a_turn_to_the_others(tmp_path: Path) -
         lost, keeper = made.node("lost", "storage", reachable=False), made.node("keeper", "storage")
         held = [(hidden, hidden.make(bytes([n, 0]))) for n in range(8)]
         held += [(worker, worker.make(bytes([n, 1]))) for n in range(8)]
-        plan = {copy.digest: copy.target for copy in artifact_copies.plan_copies(made.cluster.state).copies}
+        plan = {copy.digest: copy.target for copy in replication.plan_copies(made.cluster.state).copies}
         fetched = [digest for node, digest in held if node is worker and plan[digest] == keeper.name]
         sent = [digest for node, digest in held if node is hidden and plan[digest] == keeper.name]
         assert min(len(held) // 2 - len(fetched), len(fetched), len(sent), 8 - len(sent)) >= 2, plan

@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Awaitable, Callable
 from random import Random
 
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, encode_command
 from statemachine.commands.jobs import CompleteJob, FailJob, ReleaseJob, ReportJob
 from statemachine.commands.peers import JoinPeer

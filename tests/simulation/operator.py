@@ -5,19 +5,19 @@ from __future__ import annotations
 from random import Random
 
 from ringrift_cluster.raft.proposals import Outcome
-from statemachine import setting_texts
 from statemachine import settings as st
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Command, Once, encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.program_templates import Template
 from statemachine.replica import Proposed
 from statemachine.schema.work import OPEN_WORK
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.simulation.job_checks import JobChecks
 from tests.simulation.voter import VoterMachine
@@ -62,7 +62,7 @@ class Operator:
         for level in range(2, SUPPORTED_FEATURE_LEVEL + 1):
             self._order(RaiseFeatureLevel(level), rounds=1_000)
         for name, value in SETTINGS.items():
-            self._order(ChangeSetting(name, setting_texts.encode(value)), rounds=1_000)
+            self._order(ChangeSetting(name, settings_codec.encode(value)), rounds=1_000)
 
     def act(self, rng: Random) -> None:
         """One order of the kind people give while things go wrong."""

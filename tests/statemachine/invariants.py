@@ -8,9 +8,9 @@ from typing import Any
 from msgspec import UnsetType
 from msgspec.structs import replace
 
-from statemachine import deadlines
-from statemachine.indexes import Indexes
-from statemachine.matches.elo import table_of
+from statemachine.evaluation.elo import table_of
+from statemachine.indexes import Indexes, deadlines
+from statemachine.indexes.sorted_tuples import SortedTuples
 from statemachine.schema import Row
 from statemachine.schema.branches import BranchStatus
 from statemachine.schema.gauntlets import GauntletStatus
@@ -18,7 +18,6 @@ from statemachine.schema.jobs import JOB_TRANSITIONS, LIVE_JOB, Actual, Job
 from statemachine.schema.matches import Match
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, WORK_TRANSITIONS, Work, WorkStatus
-from statemachine.sorted_tuples import SortedTuples
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
 

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 from hypothesis import strategies
 
-from statemachine import setting_texts
 from statemachine.commands import (
     FEATURE_LEVELS,
     CheckedCommand,
@@ -28,6 +27,7 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import ENTRY_FORMAT, decode_entry, encode_entry
 from statemachine.errors import Code
 from statemachine.machine import HANDLERS
+from statemachine.settings import codec as settings_codec
 from statemachine.types import NAME, Evidence, MatchResult, Output, Tally, is_name
 from tests.support.state_machine import Cluster, claimed, digest_of, given, item, node
 
@@ -169,11 +169,11 @@ def test_nesting_without_end_is_a_decode_error_like_any_other(decode):
 
 
 def test_a_setting_that_nests_too_deeply_is_refused_on_every_replica_alike():
-    deep = '{"x":' + "[" * setting_texts.MAX_DEPTH + "]" * setting_texts.MAX_DEPTH + "}"
-    with pytest.raises(ValueError, match=f"nested more than {setting_texts.MAX_DEPTH} deep"):
-        setting_texts.decode("timing", deep)
+    deep = '{"x":' + "[" * settings_codec.MAX_DEPTH + "]" * settings_codec.MAX_DEPTH + "}"
+    with pytest.raises(ValueError, match=f"nested more than {settings_codec.MAX_DEPTH} deep"):
+        settings_codec.decode("timing", deep)
     with pytest.raises(ValueError, match="unknown field"):
-        setting_texts.decode("timing", '{"x":' + "[" * 9 + "]" * 9 + "}")
+        settings_codec.decode("timing", '{"x":' + "[" * 9 + "]" * 9 + "}")
 
 
 def test_a_command_that_the_log_would_not_take_is_found_before_it_is_sent():

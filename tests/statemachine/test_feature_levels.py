@@ -14,13 +14,13 @@ import pytest
 from hypothesis import strategies
 from msgspec import Meta, Struct
 
-from statemachine import setting_texts
 from statemachine.commands import Once, Signed
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.errors import Code, Halt
+from statemachine.feature_levels import Since, as_known_at, later_field, level_of, type_at
 from statemachine.machine import StateMachine
-from statemachine.setting_levels import Since, as_known_at, later_field, level_of, type_at
-from statemachine.setting_texts import GROUPS, KEYED
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.codec import GROUPS, KEYED
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.types import Natural, Needs, Short
 from tests.support.state_machine import given
@@ -71,9 +71,9 @@ def release(kind: type[Struct] = Now, supports: int = LATER, **groups: type[Stru
     newer = dict.fromkeys(groups, LATER)
     with (
         mock.patch.dict(GROUPS, {"controller": kind, **groups}),
-        mock.patch("statemachine.setting_texts.GROUP_LEVELS", newer),
-        mock.patch("statemachine.setting_texts.KEYED", KEYED | groups.keys()),
-        mock.patch("statemachine.cluster.SUPPORTED_FEATURE_LEVEL", supports),
+        mock.patch("statemachine.settings.codec.GROUP_LEVELS", newer),
+        mock.patch("statemachine.settings.codec.KEYED", KEYED | groups.keys()),
+        mock.patch("statemachine.cluster.control.SUPPORTED_FEATURE_LEVEL", supports),
     ):
         yield
 
@@ -159,7 +159,7 @@ def test_a_group_above_the_clusters_level_is_no_setting_and_is_not_named():
         assert "extra" not in cluster.refuses(changed("{}", "extra/x"), Code.INVALID, "no setting").replace(
             "'extra/x'", ""
         )
-        assert setting_texts.level_needed("extra/x", Part()) == LATER
+        assert settings_codec.level_needed("extra/x", Part()) == LATER
         assert cluster.do(RaiseFeatureLevel(LATER), changed("{}", "extra/x")) == {"version": 1}
 
 
@@ -192,7 +192,7 @@ def test_what_is_sent_of_a_setting_needs_no_higher_level_than_what_it_says():
     usual = Now(Part(3), named={"a": Part(1)}, many=(Part(),), needs=Needs(gpus=1))
     assert level_of(usual) == 1
     with older():
-        assert given().do(changed(setting_texts.encode(usual)))
+        assert given().do(changed(settings_codec.encode(usual)))
     for later in (
         Now(Part(), limit=6),
         Now(Part(colour="blue")),
@@ -201,9 +201,9 @@ def test_what_is_sent_of_a_setting_needs_no_higher_level_than_what_it_says():
         Now(Part(), perhaps=Part(colour="")),
     ):
         assert level_of(later) == LATER
-        assert msgspec.json.decode(setting_texts.encode(later), type=Now) == later
+        assert msgspec.json.decode(settings_codec.encode(later), type=Now) == later
         with older():
-            given().refuses(changed(setting_texts.encode(later)), Code.INVALID, "unknown field")
+            given().refuses(changed(settings_codec.encode(later)), Code.INVALID, "unknown field")
 
 
 def test_a_shape_without_later_fields_is_the_same_at_every_level():

@@ -24,7 +24,7 @@ FLOAT_MODULES = {
     "samples.py",
     "replica.py",
     "query_results.py",
-    "two_player_tests.py",
+    "abtests.py",
 }
 BANNED = {
     "asyncio", "concurrent", "datetime", "io", "logging", "multiprocessing", "os", "pathlib", "platform", "queue",

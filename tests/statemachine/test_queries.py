@@ -7,8 +7,10 @@ import pytest
 from statemachine import queries
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.work import CancelWork
-from statemachine.queries import assignments, dump, overview, pending, window
+from statemachine.queries import assignments, dump, overview, pending
 from statemachine.types import Input
+from statemachine.work import availability
+from statemachine.work.window import window
 from tests.support.state_machine import (
     CONFIG,
     bound,
@@ -57,9 +59,9 @@ def test_only_peers_that_may_answer_are_named_as_holders_the_living_first():
     cluster = given(node("d")).after(150_000).when(node("s")).after(50_000).when(node("b"), node("a"))
     cluster.do(RegisterArtifact(X, 1, "games", CONFIG, "nobody"))
     cluster.do(*(AddHolder(X, name) for name in "dsba"))
-    holders = queries.holders_of(cluster.state, cluster.state.artifacts[X])
+    holders = availability.holders_of(cluster.state, cluster.state.artifacts[X])
     assert [name for name, _ in holders] == ["a", "b", "s"]
-    assert queries.holders_of(cluster.state, None) == ()
+    assert availability.holders_of(cluster.state, None) == ()
     assert queries.resolve(cluster.state, "x", digest_of("unknown")).size_bytes == 0
 
 

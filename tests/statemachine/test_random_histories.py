@@ -39,9 +39,9 @@ from statemachine.commands.searches import BeginGeneration, EndSearch, StartSear
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Done, Rejected
-from statemachine.matches.elo import rankings, table_of
-from statemachine.matches.tallies import games_of
+from statemachine.evaluation.elo import rankings, table_of
 from statemachine.schema.jobs import LIVE_JOB, Job
+from statemachine.tallies import games_of
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Needs, Output, Scope, Take
 from tests.statemachine.invariants import check_indexes, check_rows, check_step
 from tests.support.state_machine import (

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from statemachine.deadlines import lease_end_ms
 from statemachine.errors import Code
+from statemachine.indexes.deadlines import lease_end_ms
 from statemachine.machine import FENCE_LEAP
 from statemachine.types import VoterInfo
 from tests.support.state_machine import Cluster, bound, completed, game_config, given, item, node, started, template

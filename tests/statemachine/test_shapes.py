@@ -10,12 +10,13 @@ import msgspec
 import pytest
 from msgspec import UNSET, Struct, UnsetType
 
-from statemachine import commands, schema, setting_texts, types
+from statemachine import commands, schema, types
 from statemachine.commands.peers import DrainPeer
 from statemachine.commands.work import CancelWork
+from statemachine.feature_levels import Since, type_at
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema.figures import Totals
-from statemachine.setting_levels import Since, type_at
+from statemachine.settings import codec as settings_codec
 from tests.support.histories import history
 from tests.support.shapes import GOLDEN, Shapes, differences, recorded, shapes
 
@@ -70,11 +71,11 @@ class Tinted(CancelWork, frozen=True, tag="work.cancel"):
     colour: str = ""
 
 
-class LaterSetting(setting_texts.Retention, frozen=True):
+class LaterSetting(settings_codec.Retention, frozen=True):
     colour: Annotated[str, Since(SUPPORTED_FEATURE_LEVEL + 1)] = ""
 
 
-class EagerSetting(setting_texts.Retention, frozen=True):
+class EagerSetting(settings_codec.Retention, frozen=True):
     colour: str = ""
 
 
@@ -94,7 +95,7 @@ def holding(needs: type[Struct]) -> type[Struct]:
     ("change", "named"),
     [
         (mock.patch.object(commands, "Effect", DrainPeer | Tinted), "commands work.cancel colour is new"),
-        (mock.patch.dict(setting_texts.GROUPS, retention=EagerSetting), "settings retention colour is new"),
+        (mock.patch.dict(settings_codec.GROUPS, retention=EagerSetting), "settings retention colour is new"),
         (mock.patch.dict(schema.TABLES, totals=EagerRow), "rows totals colour is new"),
         (
             mock.patch.dict(schema.TABLES, jobs=msgspec.defstruct("Job", [("needs", Colourful)])),
@@ -117,7 +118,10 @@ def test_a_field_that_does_not_say_its_level_is_named_with_the_page_that_says_ho
 
 def test_a_field_that_says_its_level_changes_no_earlier_one():
     before, newest = shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1
-    with mock.patch.dict(setting_texts.GROUPS, retention=LaterSetting), mock.patch.dict(schema.TABLES, totals=LaterRow):
+    with (
+        mock.patch.dict(settings_codec.GROUPS, retention=LaterSetting),
+        mock.patch.dict(schema.TABLES, totals=LaterRow),
+    ):
         assert shapes(SUPPORTED_FEATURE_LEVEL) == before
         assert [*differences(before, shapes(newest))] == [
             "rows totals colour is new",

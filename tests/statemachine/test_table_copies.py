@@ -7,12 +7,13 @@ from hypothesis import HealthCheck, settings
 from hypothesis import given as everything
 from hypothesis import strategies as some
 
-from statemachine import setting_texts, snapshot_format, state
 from statemachine import settings as st
+from statemachine import snapshot_format, state
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import CancelWork
 from statemachine.machine import StateMachine
 from statemachine.schema import Row
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
 from tests.statemachine.invariants import check_copies
 from tests.support.histories import history
@@ -76,7 +77,7 @@ def test_a_row_that_went_and_came_back_is_the_youngest_of_its_table():
         cluster.do(item("w1"))
         return list(cluster.state.work)
 
-    retention = ChangeSetting("retention", setting_texts.encode(st.Retention(work_ms=1_000)))
+    retention = ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=1_000)))
     for held in (False, True):
         cluster = given(retention, item("w1"), item("w2"))
         frozen = snapshot_format.freeze(cluster.machine)

@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 import httpx
 import msgspec
 
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Rejected
-from statemachine.program_templates import Template
 from statemachine.replica import Proposed
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.preloaded import Preloaded
 
 T = TypeVar("T")
@@ -291,8 +291,8 @@ class TestCluster:
             require_counts=("games",),
         )
         self.leader().propose(
-            ChangeSetting("timing", setting_texts.encode(timing)),
-            ChangeSetting("template/stand-in", setting_texts.encode(template)),
+            ChangeSetting("timing", settings_codec.encode(timing)),
+            ChangeSetting("template/stand-in", settings_codec.encode(template)),
         )
 
 

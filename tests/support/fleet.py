@@ -19,6 +19,7 @@ from ringrift_cluster.controllers.training.train import queue_training
 from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
+from statemachine.accounting.speeds import params_of
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
@@ -27,7 +28,6 @@ from statemachine.entries import encode_entry
 from statemachine.errors import Result
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema.jobs import Job
-from statemachine.speeds import params_of
 from statemachine.state import State
 from statemachine.types import Beat, MatchResult, Output, PeerFacts, Tally
 from tests.support.state_machine import digest_of

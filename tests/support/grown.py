@@ -11,7 +11,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
@@ -20,7 +19,6 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
-from statemachine.matches.tallies import added
 from statemachine.schema import Row
 from statemachine.schema.artifacts import Artifact
 from statemachine.schema.figures import Speed, Totals, Usage
@@ -30,7 +28,9 @@ from statemachine.schema.matches import Match, PairStanding, pair_key
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings import codec as settings_codec
 from statemachine.state import State
+from statemachine.tallies import added
 from statemachine.types import Evidence, Gpu, Input, MatchResult, PeerFacts, Tally
 from tests.support.state_machine import digest_of
 
@@ -89,7 +89,7 @@ def names(size: Size) -> list[str]:
 def _settled(size: Size) -> State:
     """A state with the settings of a fleet, and as many configs, all alike."""
     machine = StateMachine()
-    limits = ChangeSetting("limits", setting_texts.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
+    limits = ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
     profile = [decode_command(one) for one in settings_profiles.commands(settings_profiles.Profile.FLEET)]
     usual = next(one for one in profile if one.name.startswith("config/"))
     others = [one for one in profile if not one.name.startswith("config/")]

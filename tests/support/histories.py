@@ -16,8 +16,9 @@ from pathlib import Path
 
 import msgspec
 
-from statemachine import queries, snapshot_format, speeds
+from statemachine import queries, snapshot_format
 from statemachine import settings as st
+from statemachine.accounting import speeds
 from statemachine.commands import Command, Once, Signed, encode_command
 from statemachine.commands.artifacts import (
     AddGames,
@@ -67,11 +68,11 @@ from statemachine.commands.searches import BeginGeneration, EndSearch, StartSear
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.entries import encode_entry
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.experiments.searches import evaluation_name
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 from statemachine.schema import TABLE_LEVELS
 from statemachine.schema.models import ModelStatus
-from statemachine.searches import evaluation_name
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.state import State
 from statemachine.types import Beat, Dimension, Evidence, Format, Input, JobProgress, Output, Scope, Take, VoterInfo
 from tests.support.shapes import GOLDEN, write_shapes

@@ -13,17 +13,18 @@ import msgspec
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.experiments.population_rules import first_values, varied_setting
-from statemachine import queries, setting_texts
+from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.branches import BranchSpec
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.populations import StartPopulation
-from statemachine.game_configs import GameConfig
-from statemachine.matches.elo import expected_score
-from statemachine.models import model_of
+from statemachine.evaluation.elo import expected_score
+from statemachine.models.registry import model_of
 from statemachine.schema.jobs import Desired, Job
 from statemachine.schema.populations import Population
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
 from statemachine.types import MatchResult, Tally
 from tests.support.fleet import Fleet
 
@@ -62,7 +63,7 @@ class Learners(Fleet):
             self.turn()
 
     def _change(self, key: str, config: GameConfig) -> None:
-        self.must(ChangeSetting(f"config/{key}", setting_texts.encode(config)))
+        self.must(ChangeSetting(f"config/{key}", settings_codec.encode(config)))
 
     def must(self, command: Command) -> None:
         (answer,) = self.apply(command)

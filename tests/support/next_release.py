@@ -10,12 +10,14 @@ from typing import Annotated, Any
 
 import msgspec
 
-from statemachine import cluster, commands, setting_texts, settings
+from statemachine import commands, settings
+from statemachine.cluster import control as cluster_control
 from statemachine.commands.base import Base
-from statemachine.setting_levels import Since
+from statemachine.feature_levels import Since
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Short
 
-LEVEL = cluster.SUPPORTED_FEATURE_LEVEL + 1
+LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
 
 
 class Salute(Base, frozen=True, tag="test.salute"):
@@ -40,9 +42,9 @@ def install() -> None:
     known.Command = known.Effect | commands.Once | commands.Signed
     known._decoder = msgspec.msgpack.Decoder(known.Command)
     commands.FEATURE_LEVELS[Salute] = LEVEL
-    changed: Any = cluster
+    changed: Any = cluster_control
     changed.SUPPORTED_FEATURE_LEVEL = LEVEL
-    setting_texts.GROUPS["controller"] = Controller
+    settings_codec.GROUPS["controller"] = Controller
     from statemachine.machine import HANDLERS
 
     HANDLERS[Salute] = salute

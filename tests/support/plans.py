@@ -6,11 +6,11 @@ from collections.abc import Callable
 from random import Random
 
 from statemachine.commands.plans import StartPlan
-from statemachine.matches.meetings import Meeting, PlanReading
-from statemachine.matches.progress import next_meetings, read
-from statemachine.matches.tallies import added
+from statemachine.evaluation.meetings import Meeting, PlanReading
+from statemachine.evaluation.progress import next_meetings, read
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.plans import Forfeit, Plan, PlanStatus
+from statemachine.tallies import added
 from statemachine.types import Format, MatchResult, Tally
 from tests.support.state_machine import CONFIG
 

@@ -10,8 +10,9 @@ from typing import Any, get_args
 import msgspec
 from msgspec import Struct
 
-from statemachine import commands, schema, setting_texts
-from statemachine.setting_levels import type_at
+from statemachine import commands, schema
+from statemachine.feature_levels import type_at
+from statemachine.settings import codec as settings_codec
 
 GOLDEN = Path(__file__).parents[1] / "golden"
 #: of a JSON schema: words about a value, which do not say what is taken, and what is listed as fields of its own
@@ -28,7 +29,7 @@ def shapes(level: int) -> Shapes:
     known = {
         "commands": (effects, levels),
         "rows": (schema.TABLES, schema.TABLE_LEVELS),
-        "settings": (setting_texts.GROUPS, setting_texts.GROUP_LEVELS),
+        "settings": (settings_codec.GROUPS, settings_codec.GROUP_LEVELS),
     }
     return {
         what: {name: fields(type_at(kind, level)) for name, kind in kinds.items() if came.get(name, 1) <= level}

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from statemachine import setting_texts, snapshot_format
+from statemachine import snapshot_format
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
@@ -24,11 +24,12 @@ from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Code, Done, Rejected, Result
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.machine import StateMachine
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion, ProjectVersions
 from statemachine.schema.jobs import Job
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Beat as Heartbeat
 from statemachine.types import Gpu, Input, MatchResult, Output, PeerFacts, Tally
@@ -209,7 +210,7 @@ def beat(*names: str) -> Callable[[Cluster], Command]:
 
 
 def setting(name: str, value: msgspec.Struct, version: int = -1) -> ChangeSetting:
-    return ChangeSetting(name=name, value=setting_texts.encode(value), expected_version=version, by="tester")
+    return ChangeSetting(name=name, value=settings_codec.encode(value), expected_version=version, by="tester")
 
 
 def template(name: str = TEMPLATE, **more: Any) -> ChangeSetting:

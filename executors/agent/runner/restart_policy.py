@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 from executors.backoff import Backoff
 from executors.process.shim_client import ExitRecord
-from statemachine.program_templates import Restart
+from statemachine.settings.templates import Restart
 
 #: failures that are never followed by a restart, whatever the template says, and why
 NEVER = {

@@ -17,9 +17,9 @@ from executors.agent.steps.checkpoints import register, report_not_saved
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import Uploader, UploadFailed
-from statemachine import checkpoints
-from statemachine.artifact_copies import Copy
+from statemachine.artifacts.replication import Copy
 from statemachine.replica import ReplicaError
+from statemachine.work import checkpoints
 
 if TYPE_CHECKING:
     from executors.agent.job_runner import JobRunner

@@ -14,13 +14,14 @@ from executors.agent.steps.orders import Cancelled
 from executors.agent.steps.step import End, Prepared
 from executors.jobs.checkpoint_archive import BadCheckpoint, truncated_file
 from executors.storage.fetch import FetchFailed
-from statemachine import checkpoints, queries
-from statemachine.checkpoints import REPLICATION_LEVEL
+from statemachine import queries
 from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
 from statemachine.errors import Done
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 from statemachine.state import State
+from statemachine.work import checkpoints
+from statemachine.work.checkpoints import REPLICATION_LEVEL
 
 if TYPE_CHECKING:
     from executors.agent.job_runner import JobRunner

@@ -12,7 +12,7 @@ from executors.agent.stage_programs import NoProgram, NotFetched, StageProgram, 
 from executors.agent.steps.step import NotStarted, Prepared, hand_back
 from executors.agent.version_match import Side
 from executors.engines import version_players
-from statemachine.models import model_of
+from statemachine.models.registry import model_of
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 

@@ -19,9 +19,9 @@ from executors.process.shim_client import ShimOrder
 from executors.storage.file_copies import NotInstalled
 from executors.text.files import BadText
 from executors.threads import on_thread
-from statemachine.program_templates import Template
+from statemachine.feature_levels import without_later_defaults
 from statemachine.queries import Assignment
-from statemachine.setting_levels import without_later_defaults
+from statemachine.settings.templates import Template
 
 if TYPE_CHECKING:
     from executors.agent.job_runner import JobRunner

@@ -5,7 +5,7 @@ from __future__ import annotations
 from executors.jobs.job_dir import JobDir
 from executors.results.progress import ProgressReader
 from executors.types import Progress
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 
 class ProgressReports:

@@ -17,9 +17,9 @@ from executors.results.outcome import MAX_METRICS, Failure, Success
 from executors.storage.store import BlobStore
 from statemachine.commands import command_problem, encode_command
 from statemachine.commands.jobs import CompleteJob
-from statemachine.project_versions import COMMIT
 from statemachine.replica import ReplicaError
 from statemachine.schema.jobs import Job
+from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
 
 if TYPE_CHECKING:

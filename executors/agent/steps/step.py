@@ -11,7 +11,7 @@ from executors.agent.steps.orders import Cancelled
 from executors.process.shim_client import ShimOrder
 from executors.results.outcome import Failure, Success
 from statemachine.commands.jobs import CompleteJob
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 if TYPE_CHECKING:
     from executors.agent.job_runner import JobRunner

@@ -36,7 +36,7 @@ from executors.results import collect
 from executors.results.collect import NoResult
 from executors.storage.file_copies import NotInstalled
 from executors.threads import on_thread
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from statemachine.types import Gpu, is_name
 
 log = logging.getLogger(__name__)

@@ -19,9 +19,9 @@ from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest
 from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.match_plans import PlanFilter
-from statemachine.matches.meetings import Record
-from statemachine.matches.progress import TEST, read
-from statemachine.matches.two_player_tests import difference, sample_of_test
+from statemachine.evaluation.abtests import difference, sample_of_test
+from statemachine.evaluation.meetings import Record
+from statemachine.evaluation.progress import TEST, read
 from statemachine.schema.plans import PlanStatus
 from statemachine.state import State
 from statemachine.types import Format

@@ -47,16 +47,19 @@ from ringrift_cluster.protocol.artifacts import (
 from ringrift_cluster.protocol.base import Cursor, Outcome, View
 from ringrift_cluster.protocol.http_ranges import admit_range
 from ringrift_cluster.protocol.problems import Disconnected, Problem
-from statemachine import artifact_copies, artifacts, queries
-from statemachine.artifact_copies import CopyPlan
+from statemachine import queries
+from statemachine.artifacts import registry as artifact_registry
+from statemachine.artifacts import replication
+from statemachine.artifacts.replication import CopyPlan
 from statemachine.commands.artifacts import AddGames, AddHolder, RegisterArtifact, RequestSync
 from statemachine.errors import Code
-from statemachine.project_versions import PROJECT
 from statemachine.replica import on_behalf
 from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
 from statemachine.state import State
 from statemachine.types import HEX, MAX_COUNT, Scope
+from statemachine.work import availability
+from statemachine.work.project_versions import PROJECT
 
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
 
@@ -96,7 +99,7 @@ def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
     row = state.artifacts.get(digest)
     if row is None:
         raise Problem(Code.NOT_FOUND, f"no file {digest} is known")
-    return ArtifactView(row, queries.holders_of(state, row))
+    return ArtifactView(row, availability.holders_of(state, row))
 
 
 @router.get(
@@ -153,7 +156,7 @@ def _holders_beside(services: Services, digest: str) -> tuple[Artifacts, list[st
     if state is None:
         return Artifacts(), []
     here = services.replica.status().node_id
-    holders = queries.holders_of(state, state.artifacts.get(digest))
+    holders = availability.holders_of(state, state.artifacts.get(digest))
     return state.artifact_rules, [address for name, address in holders if name != here]
 
 
@@ -337,7 +340,7 @@ def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
 
     Nodes, and object stores with names that begin with `store:`. Read from kept counters, never by a scan.
     """
-    nodes, after = artifacts.manifests(state, query.after, query.limit)
+    nodes, after = artifact_registry.manifests(state, query.after, query.limit)
     return ManifestList(nodes, len(state.artifacts), after)
 
 
@@ -347,7 +350,9 @@ async def files_of(call: Call, name: str, query: Cursor) -> NodeFiles:
         if name != own and name not in state.peers and name not in state.index.held:
             raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and nobody of that name holds a file")
         rows, after = page_of(state.artifacts, query, lambda row: name in row.holders)
-        return NodeFiles(artifacts.manifest_of(state, name), [artifacts.file_of(row, name) for row in rows], after)
+        return NodeFiles(
+            artifact_registry.manifest_of(state, name), [artifact_registry.file_of(row, name) for row in rows], after
+        )
 
     return await read_state(call, ask, query)
 
@@ -382,7 +387,7 @@ def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | No
         doubted=[DoubtedCopy(d, state.artifacts[d].doubted) for d in sorted(state.index.doubted)[:ROWS]],
         storage_nodes=[
             Room(name, state.index.held_bytes(name), peer.facts.store_bytes)
-            for name, peer in sorted(artifact_copies.storage_nodes(state).items())
+            for name, peer in sorted(replication.storage_nodes(state).items())
         ],
         stores=sorted(state.index.store_nodes),
         asked=state.cluster.syncs,
@@ -405,7 +410,7 @@ async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
     node_id, own = services.replica.status().node_id, services.files.storage()
 
     def ask(state: State) -> SyncStatus:
-        return _status(state, artifact_copies.plan_copies(state, query.after, ROWS), node_id, own)
+        return _status(state, replication.plan_copies(state, query.after, ROWS), node_id, own)
 
     return await read_state(call, ask, query)
 

@@ -11,8 +11,8 @@ from ringrift_cluster.api.dependencies import READ, CurrentCall, Query
 from ringrift_cluster.api.reads import read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.costs import CostQuery, CostRow, CostTable
-from statemachine import costs
-from statemachine.matches.elo import models_among, table_of
+from statemachine.accounting import costs
+from statemachine.evaluation.elo import models_among, table_of
 from statemachine.schema.models import Cost
 from statemachine.state import State
 

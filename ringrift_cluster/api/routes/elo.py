@@ -13,7 +13,7 @@ from ringrift_cluster.protocol.base import Outcome
 from ringrift_cluster.protocol.elo import EloHistory, Generation, GenerationsQuery, RankingQuery, RankingTable
 from ringrift_cluster.protocol.matches import Voiding
 from statemachine.commands.matches import RecordMatch, VoidMatch
-from statemachine.matches.elo import table_of
+from statemachine.evaluation.elo import table_of
 from statemachine.query_results import Ranking
 from statemachine.schema.figures import Spent
 

@@ -11,9 +11,9 @@ from ringrift_cluster.api.writes import commit_all
 from ringrift_cluster.fleet import inventory
 from ringrift_cluster.protocol.base import Outcomes, View, answer_from
 from ringrift_cluster.protocol.fleet import Fleet, MachineChanges, Offered, Recommendations
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.replica import NoLeader
+from statemachine.settings import codec as settings_codec
 
 router = APIRouter(tags=["fleet"], route_class=ApiRoute)
 
@@ -35,7 +35,7 @@ async def change(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
         [
             ChangeSetting(
                 name=f"{inventory.PREFIX}{one.name}",
-                value=setting_texts.encode(one.machine) if one.machine is not None else "",
+                value=settings_codec.encode(one.machine) if one.machine is not None else "",
                 expected_version=one.expected_version,
                 by=body.by,
             )

@@ -20,9 +20,9 @@ from ringrift_cluster.protocol.problems import Problem
 from statemachine import queries
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.errors import Code
-from statemachine.matches import sprt
-from statemachine.matches.samples import sample_of
-from statemachine.matches.two_player_tests import difference
+from statemachine.evaluation import sprt
+from statemachine.evaluation.abtests import difference
+from statemachine.evaluation.samples import sample_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.state import State
 

@@ -15,7 +15,7 @@ from ringrift_cluster.protocol.base import Outcome, View
 from ringrift_cluster.protocol.matches import MatchFilter, MatchList, NodeResults, NodeVoiding
 from statemachine.alarms import deviations
 from statemachine.commands.matches import VoidNodeMatches
-from statemachine.models import model_of
+from statemachine.models.registry import model_of
 from statemachine.schema.matches import Match
 
 router = APIRouter(tags=["elo"], route_class=ApiRoute)

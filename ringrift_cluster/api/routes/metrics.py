@@ -32,14 +32,14 @@ from ringrift_cluster.monitoring.alarms import all_alarms
 from ringrift_cluster.protocol.base import View
 from statemachine import queries
 from statemachine.alarms.learning import last_metrics
-from statemachine.matches.elo import champion_among, table_of
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import champion_among, table_of
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Ranking
 from statemachine.replica import ReplicaError
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 

@@ -27,16 +27,17 @@ from ringrift_cluster.protocol.models import (
     Rollback,
 )
 from ringrift_cluster.protocol.problems import Problem
-from statemachine import derivations, project_versions, reproductions
 from statemachine.commands.models import KeepModel, PromoteModel, ReproduceModel, RollbackModel
 from statemachine.errors import Code
-from statemachine.matches.samples import sample_of
-from statemachine.matches.tallies import flipped, games_of, score_of
-from statemachine.matches.two_player_tests import difference
-from statemachine.models import model_of
+from statemachine.evaluation.abtests import difference
+from statemachine.evaluation.samples import sample_of
+from statemachine.models import lineage, reproductions
+from statemachine.models.registry import model_of
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
+from statemachine.tallies import flipped, games_of, score_of
 from statemachine.types import Evidence, MatchResult
+from statemachine.work import project_versions
 
 router = APIRouter(tags=["models"], route_class=ApiRoute)
 
@@ -61,7 +62,7 @@ def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelVie
     parameters, games and machine time of its training; it stays when these are deleted.
     """
     row = state.models[named_model(state, digest, query.config)]
-    derivation = derivations.of_model(state, row.digest)
+    derivation = lineage.of_model(state, row.digest)
     gauntlets = [state.gauntlets[name] for name in state.index.tests.get(row.digest, ())]
     opponents = (model_of(test.spec.opponent) for test in gauntlets)
     met = _met(state, row)
@@ -118,7 +119,7 @@ async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
 
 def changed_since(state: State, row: Model) -> list[str]:
     """What a training that runs again finds otherwise than the first one did, a sentence each."""
-    made = derivations.maker_of(state, row)
+    made = lineage.maker_of(state, row)
     if made is None:
         return []
     work, job = made

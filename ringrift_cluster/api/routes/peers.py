@@ -27,7 +27,7 @@ from ringrift_cluster.protocol.peers import (
 )
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.relay.asgi_request import RELAYED_CALLER
-from statemachine import last_copies
+from statemachine.artifacts import last_copies
 from statemachine.commands.peers import DrainGpu, RecordHeartbeats
 from statemachine.errors import Code
 from statemachine.schema.peers import PeerStatus

@@ -14,9 +14,9 @@ from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.pipeline import Pipeline, PipelineStatus, StageView
 from statemachine import queries
-from statemachine.game_configs import GameConfig
-from statemachine.matches.validations import untested
+from statemachine.evaluation.validations import untested
 from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)

@@ -17,12 +17,13 @@ from ringrift_cluster.api.writes import commit_once
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, ProjectView, Selected, Selection, VersionView
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.project_versions import ProjectVersion, ProjectVersions, with_version
 from statemachine.replica import Consistency
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.state import State
+from statemachine.work.project_versions import with_version
 
 router = APIRouter(tags=["projects"], route_class=ApiRoute)
 
@@ -113,7 +114,7 @@ async def _change(call: Call, change: Callable[[State], tuple[str, ProjectVersio
     await check_level(call, name, new)
     if why:
         raise Problem(Code.INVALID, f"project {project}: {why}")
-    command = ChangeSetting(name, setting_texts.encode(new), expected_version=expected, by=call.caller.name)
+    command = ChangeSetting(name, settings_codec.encode(new), expected_version=expected, by=call.caller.name)
     outcome = await commit_once(call, command, request_id)
     selected = new.find(new.selected)
     assert selected is not None  # `problem_with` has found its file

@@ -28,9 +28,9 @@ from ringrift_cluster.scheduler.curriculum import LearningProgress, progress
 from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
 from ringrift_cluster.scheduler.gpu_sharing import most_jobs, target_jobs
 from ringrift_cluster.scheduler.node_cache import nodes_of
-from statemachine import speeds
+from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
-from statemachine.matches.elo import target_reached
+from statemachine.evaluation.elo import target_reached
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 

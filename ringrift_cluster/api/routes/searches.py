@@ -34,13 +34,13 @@ from ringrift_cluster.protocol.searches import (
     SearchStart,
     SearchState,
 )
-from statemachine import heuristics
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
 from statemachine.errors import Code
+from statemachine.experiments import heuristics
+from statemachine.experiments.searches import FAILED, evaluation_name, named
 from statemachine.schema.searches import Search, SearchStatus
-from statemachine.searches import FAILED, evaluation_name, named
 from statemachine.state import State
 from statemachine.types import Dimension
 

@@ -24,15 +24,15 @@ from ringrift_cluster.protocol.base import Outcome, Page, View
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.settings import Change, SettingList, SettingRemoval, SettingView
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Code
-from statemachine.game_configs import GameConfig
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersions
+from statemachine.feature_levels import as_known_at, later_field
 from statemachine.schema.cluster import Setting
-from statemachine.setting_levels import as_known_at, later_field
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.state import State
 
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
@@ -43,7 +43,7 @@ def view_of(row: Setting, level: int) -> SettingView:
 
     It has those that releases of the cluster's feature level know, so that it can be written again at any node.
     """
-    value = setting_texts.encode_all_fields(as_known_at(setting_texts.decode(row.name, row.value), level)).encode()
+    value = settings_codec.encode_all_fields(as_known_at(settings_codec.decode(row.name, row.value), level)).encode()
     return SettingView(row.name, Raw(value), row.version, row.by, row.at_ms)
 
 
@@ -52,9 +52,9 @@ def default_of(name: str, level: int) -> SettingView | None:
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
         return SettingView(name, Raw(msgspec.json.encode(as_known_at(st.Controller(), level))), 0, "", 0)
-    if name in setting_texts.KEYED or name not in setting_texts.groups_at(level):
+    if name in settings_codec.KEYED or name not in settings_codec.groups_at(level):
         return None
-    default = as_known_at(setting_texts.GROUPS[name](), level)
+    default = as_known_at(settings_codec.GROUPS[name](), level)
     return SettingView(name, Raw(msgspec.json.encode(default)), 0, "", 0)
 
 
@@ -67,7 +67,7 @@ async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
 
     rows, level = await read_state(call, ask, query)
     have = {row.name for row in rows}
-    defaults = [found for name in setting_texts.GROUPS if name not in have and (found := default_of(name, level))]
+    defaults = [found for name in settings_codec.GROUPS if name not in have and (found := default_of(name, level))]
     return SettingList([*defaults, *(view_of(row, level) for row in rows)])
 
 
@@ -78,7 +78,7 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
     found = view_of(row, level) if row else default_of(name, level)
     if found is None:
         group = name.partition("/")[0]
-        if group in setting_texts.GROUPS and (needed := setting_texts.GROUP_LEVELS.get(group, 1)) > level:
+        if group in settings_codec.GROUPS and (needed := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
             raise Problem(Code.NOT_FOUND, f"the setting {name} {level_sentence(needed, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
@@ -87,7 +87,7 @@ def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
                 f"{branch.branch} is a branch: it has the settings of config/{parent}, but for what "
                 f"`ringrift-node branch show {parent} {branch.spec.group}` shows",
             )
-        known, groups = setting_texts.names_at(level), setting_texts.groups_at(level)
+        known, groups = settings_codec.names_at(level), settings_codec.groups_at(level)
         near = (
             ""
             if name in groups
@@ -132,7 +132,7 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
         if why := await read_state(call, lambda state: versions.problem_with(state, project, listed)):
             raise Problem(Code.INVALID, f"setting {name}: {why}")
     await check_level(call, name, decoded)
-    value = setting_texts.encode(decoded)
+    value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
     return await commit_once(call, command, body.request_id)
 
@@ -148,8 +148,8 @@ async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
         text = f"the setting {name!r} cannot be removed, only controller/NAME can; change it or set enabled=false"
         raise Problem(Code.INVALID, f"{text}, and for a machine use `ringrift-node fleet forget`")
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if not setting_texts.is_removable(name, level):
-        needed = setting_texts.REMOVAL_LEVELS["controller"]
+    if not settings_codec.is_removable(name, level):
+        needed = settings_codec.REMOVAL_LEVELS["controller"]
         raise Problem(Code.INVALID, f"removing the setting {name} {level_sentence(needed, level)}")
     if not stored and (why := setting_names.name_problem(name, level)):
         raise Problem(Code.NOT_FOUND, why)
@@ -159,7 +159,7 @@ async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
 async def check_level(call: Call, name: str, value: msgspec.Struct) -> None:
     """Raises Problem when the cluster cannot be told a setting yet."""
     level = await read_state(call, lambda state: state.cluster.feature_level)
-    if (needed := setting_texts.level_needed(name, value)) > level:
+    if (needed := settings_codec.level_needed(name, value)) > level:
         field = later_field(value, level)
         what = f"{field} of the setting {name}" if field else f"the setting {name}"
         raise Problem(Code.INVALID, f"{what} {level_sentence(needed, level)}")

@@ -39,11 +39,11 @@ from ringrift_cluster.protocol.ssh_tournaments import (
 from statemachine.commands import Signed
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Code, Rejected
-from statemachine.matches.tallies import score_of
 from statemachine.replica import Consistency
 from statemachine.schema.peers import SSH
 from statemachine.schema.work import LIVE_WORK, OPEN_WORK, Work, WorkStatus
 from statemachine.state import State
+from statemachine.tallies import score_of
 from statemachine.types import Needs
 
 router = APIRouter(tags=["tournaments on hosts"], route_class=ApiRoute)

@@ -33,8 +33,8 @@ from ringrift_cluster.protocol.status import (
 )
 from statemachine import queries
 from statemachine.alarms import orphans
+from statemachine.artifacts.orphans import LEVEL as ORPHANS_LEVEL
 from statemachine.errors import Code
-from statemachine.orphans import LEVEL as ORPHANS_LEVEL
 from statemachine.queries import Overview
 from statemachine.query_results import Alarm, Why
 from statemachine.replica import ReplicaStatus

@@ -11,9 +11,9 @@ from ringrift_cluster.protocol.base import Outcome, Page, answer_from
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.tokens import Joined, Joining, Made, NewToken, OwnToken, Revocation, TokenList, TokenView
 from ringrift_cluster.security.secret_text import fresh_secret, hash_of
+from statemachine.cluster.tokens import GRANTS, node_token_name
 from statemachine.commands.tokens import CreateToken, RedeemToken, RevokeToken
 from statemachine.errors import Code
-from statemachine.tokens import GRANTS, node_token_name
 from statemachine.types import Scope
 
 router = APIRouter(tags=["tokens"], route_class=ApiRoute)

@@ -37,12 +37,12 @@ from ringrift_cluster.protocol.tournaments import (
     TournamentStarted,
 )
 from statemachine.errors import Code
-from statemachine.matches.elo import UNANCHORED_ELO
-from statemachine.matches.meetings import NOBODY, Line, Meeting, Results
-from statemachine.matches.progress import read
-from statemachine.matches.tallies import ConfigResults
-from statemachine.matches.two_player_tests import half_interval
+from statemachine.evaluation.abtests import half_interval
+from statemachine.evaluation.elo import UNANCHORED_ELO
+from statemachine.evaluation.meetings import NOBODY, Line, Meeting, Results
+from statemachine.evaluation.progress import read
 from statemachine.schema.plans import Plan, PlanStatus
+from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 
 router = APIRouter(tags=["tournaments"], route_class=ApiRoute)

@@ -15,7 +15,7 @@ from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.problems import Problem
 from ringrift_cluster.protocol.trials import Try
 from statemachine.errors import UNDECODABLE, Code
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 router = APIRouter(tags=["workload"], route_class=ApiRoute)
 

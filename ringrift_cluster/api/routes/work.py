@@ -46,9 +46,10 @@ from ringrift_cluster.protocol.work import (
     WorkItems,
     WorkView,
 )
-from statemachine import derivations, queries
+from statemachine import queries
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork, RetryWork
 from statemachine.errors import Code, Rejected
+from statemachine.models import lineage
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import State
 
@@ -237,7 +238,7 @@ def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
     numbers = range(row.grants, max(row.grants - SHOWN_JOBS, 0), -1)
     jobs = [job for n in numbers if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
     last = jobs[0] if jobs else None
-    derivation = derivations.describe(state, row, last) if last is not None else None
+    derivation = lineage.describe(state, row, last) if last is not None else None
     named = [i.digest for i in row.spec.inputs] + ([row.reproduces.model] if row.reproduces else [])
     names = short_names(state, named, derivation)
     return WorkView(row, Reasons(state).of_item(row), state.jobs.get(row.job), jobs, derivation, names)

@@ -16,11 +16,11 @@ from executors.jobs.templates import seed_of
 from statemachine.commands import Command
 from statemachine.commands.work import AddWork
 from statemachine.indexes.matches import AUDIT
-from statemachine.jobs import AUDITED
-from statemachine.queries import REACHABLE
+from statemachine.jobs.lifecycle import AUDITED
 from statemachine.schema.matches import Match
 from statemachine.schema.peers import SSH
 from statemachine.state import State
+from statemachine.work.availability import REACHABLE
 
 #: the latest matches that are looked at
 LATEST = 500

@@ -12,13 +12,13 @@ from msgspec import Struct
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
 from ringrift_cluster.controllers.work_items import numbered
 from statemachine.commands.work import AddWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.samples import Sample, sample_of
-from statemachine.matches.tallies import games_of, score_of_counts
-from statemachine.matches.validations import CALIBRATION_PREFIX
+from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.evaluation.validations import CALIBRATION_PREFIX
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import games_of, score_of_counts
 from statemachine.types import Tally
 
 #: games of a player against itself before a test may end; later it has as many as the test

@@ -19,13 +19,13 @@ from ringrift_cluster.controllers.work_items import is_available, is_lost, numbe
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
-from statemachine.game_configs import GameConfig, Gate
-from statemachine.matches import sprt
-from statemachine.matches.tallies import games_of
-from statemachine.models import failed_tests_of, model_of
+from statemachine.evaluation import sprt
+from statemachine.models.registry import failed_tests_of, model_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig, Gate
 from statemachine.state import State
+from statemachine.tallies import games_of
 from statemachine.types import Evidence
 
 #: evaluation items of one gauntlet in the queue or running at a time; as many as its least number of games takes, if

@@ -19,20 +19,20 @@ from ringrift_cluster.controllers.evaluation.pairings import (
     next_evaluations,
 )
 from ringrift_cluster.controllers.work_items import is_available, numbered
-from statemachine import setting_texts
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.plans import EndPlan, ForfeitMatch
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.meetings import Meeting, Results
-from statemachine.matches.plans import MEETING
-from statemachine.matches.progress import next_meetings, read, results_of
-from statemachine.matches.tallies import games_of
-from statemachine.models import model_of
+from statemachine.evaluation.meetings import Meeting, Results
+from statemachine.evaluation.plans import MEETING
+from statemachine.evaluation.progress import next_meetings, read, results_of
+from statemachine.models.registry import model_of
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import games_of
 from statemachine.types import Format
 
 #: evaluations of one plan in the queue or running at a time
@@ -120,7 +120,7 @@ def _play(
 
 
 def _template_for_versions() -> ChangeSetting:
-    value = setting_texts.encode(version_players.template())
+    value = settings_codec.encode(version_players.template())
     return ChangeSetting(f"template/{version_players.TEMPLATE}", value, expected_version=0, by="match_plans")
 
 

@@ -12,16 +12,16 @@ from executors.engines import version_players
 from executors.jobs.templates import seed_of
 from ringrift_cluster.controllers.work_items import work_item
 from statemachine.commands.work import AddWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.tallies import score_of
-from statemachine.models import model_of
+from statemachine.models.registry import model_of
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.schema.matches import pair_key
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.plans import Plan
 from statemachine.schema.work import OPEN_WORK, Work
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import score_of
 from statemachine.types import Input
 
 T = TypeVar("T", Gauntlet, Plan)

@@ -24,13 +24,13 @@ from ringrift_cluster.controllers.work_items import STRANDED, is_lost, models_re
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.elo import IMPARTIAL_GAMES, impartial, most_telling, promoting_games
-from statemachine.matches.tallies import games_of
-from statemachine.models import model_of
+from statemachine.evaluation.elo import IMPARTIAL_GAMES, impartial, most_telling, promoting_games
+from statemachine.models.registry import model_of
 from statemachine.schema.branches import Branch
 from statemachine.schema.matches import pair_key
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import games_of
 
 #: the latest champions that play each other
 MAX_CHAMPIONS = 24

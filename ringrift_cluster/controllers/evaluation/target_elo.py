@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from statemachine.commands import Command
 from statemachine.commands.models import RecordRating
-from statemachine.matches.elo import RECORDED_RATING_LEVEL, anchored_rating, recorded_rating, table_of
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import RECORDED_RATING_LEVEL, anchored_rating, recorded_rating, table_of
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 
 
 class FitInput(NamedTuple):

@@ -10,11 +10,11 @@ from ringrift_cluster.controllers.training.train import schedule
 from ringrift_cluster.controllers.work_items import params_at
 from ringrift_cluster.protocol.branches import OwnSetting
 from ringrift_cluster.protocol.setting_fields import PARAMS, find_object
-from statemachine import setting_texts
-from statemachine.game_configs import GameConfig, Stage
-from statemachine.project_versions import ProjectVersions
 from statemachine.schema.branches import Branch
 from statemachine.schema.figures import Totals
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Stage
+from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 
 #: the field of a branch that runs another version of the project's code
@@ -27,7 +27,7 @@ def differences(state: State, row: Branch) -> list[OwnSetting]:
     before = row.taken_over.settings if row.taken_over is not None else {}
     name = f"config/{spec.parent}"
     text = before[name][0] if name in before else state.settings[name].value
-    config = setting_texts.decode(name, text)
+    config = settings_codec.decode(name, text)
     assert isinstance(config, GameConfig)  # the group says so
     found = [OwnSetting(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(row)]
     for name, project in state.projects().items():
@@ -45,7 +45,7 @@ def _changes(row: Branch) -> list[tuple[str, Any]]:
 
 def value_of(state: State, key: str, config: GameConfig, path: str) -> str:
     """What a config has in a field now. A parameter may follow from the games played, or from its template."""
-    place = find_object(msgspec.json.decode(setting_texts.encode_all_fields(config)), path) or {}
+    place = find_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
     *above, name = path.split(".")
     if above[-1:] != [PARAMS]:
         return _shown(place.get(name, ""))

@@ -29,17 +29,17 @@ from ringrift_cluster.controllers.experiments.comparison import (
     value_at,
 )
 from ringrift_cluster.protocol.branches import OwnSetting
-from statemachine import costs, spending
-from statemachine.game_configs import GameConfig
-from statemachine.matches.elo import SCALE, rankings, table_of
-from statemachine.matches.tallies import ConfigResults
-from statemachine.matches.two_player_tests import half_interval
+from statemachine.accounting import costs, spending
+from statemachine.evaluation.abtests import half_interval
+from statemachine.evaluation.elo import SCALE, rankings, table_of
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.figures import Spent
 from statemachine.schema.models import Model
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.populations import Population
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 
 HOUR_MS = 3_600_000
 #: a run that ended so has not learnt for as long as the others of its group

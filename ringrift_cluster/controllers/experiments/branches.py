@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice, takewhile
 
-from statemachine import branch_settings, spending
+from statemachine.accounting import spending
 from statemachine.alarms.failing import IN_A_ROW
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.schema.branches import Branch, BranchStatus
+from statemachine.settings import branches as branch_settings
 from statemachine.state import State
 
 HOUR_MS = 3_600_000

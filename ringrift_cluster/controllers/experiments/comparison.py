@@ -18,7 +18,7 @@ from typing import Literal, TypeVar
 
 from msgspec import Struct
 
-from statemachine.matches.two_player_tests import MOST_ELO, half_interval
+from statemachine.evaluation.abtests import MOST_ELO, half_interval
 
 #: equal sides are called different in at most this share of the comparisons
 ERROR = 0.05
@@ -94,7 +94,7 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
     """One run of each: whether a branch's champion is stronger than the other one.
 
     `elo` is the difference of their ratings, and `stderr` the standard error of this difference. Both stand in the row
-    of `champion` when `rankings` of `matches/elo.py` holds the other one at 0. The errors of two ratings do not add up
+    of `champion` when `rankings` of `evaluation/elo.py` holds the other one at 0. The errors of two ratings do not add up
     to it: a great part of them is how far both are from the baseline.
     """
     half = half_interval(ERROR) * stderr

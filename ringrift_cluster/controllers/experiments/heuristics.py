@@ -7,13 +7,13 @@ from msgspec.structs import replace
 from ringrift_cluster.controllers.evaluation.pairings import Pairing, next_evaluations
 from ringrift_cluster.controllers.experiments.searches import WEIGHTS
 from ringrift_cluster.controllers.work_items import is_available
-from statemachine import heuristics
 from statemachine.commands import Command
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.work import AddWork
-from statemachine.game_configs import GameConfig
+from statemachine.experiments import heuristics
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.schema.plans import PlanStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Format
 

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from executors.text import numbers
 from ringrift_cluster.protocol.ranges import dimension, parse_range
-from statemachine.searches import problem_of
+from statemachine.experiments.searches import problem_of
 from statemachine.types import Dimension
 
 #: equally strong branches seem to differ in at most this share of the rounds

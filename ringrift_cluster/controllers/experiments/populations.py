@@ -17,19 +17,21 @@ from ringrift_cluster.controllers.evaluation.pairings import group_games, partic
 from ringrift_cluster.controllers.experiments.branches import HOUR_MS
 from ringrift_cluster.controllers.experiments.population_rules import games_of_round, replacement, varied_setting, vary
 from ringrift_cluster.controllers.work_items import is_available
-from statemachine import branch_settings, queries, spending
+from statemachine import queries
+from statemachine.accounting import spending
 from statemachine.commands import Command
 from statemachine.commands.branches import EndBranch
 from statemachine.commands.plans import StartPlan
 from statemachine.commands.populations import ROUNDS, EndRound, Round
-from statemachine.matches.elo import rankings
-from statemachine.matches.progress import results_of
-from statemachine.matches.tallies import ConfigResults
-from statemachine.models import model_of
+from statemachine.evaluation.elo import rankings
+from statemachine.evaluation.progress import results_of
+from statemachine.models.registry import model_of
 from statemachine.schema.branches import Branch, BranchStatus
 from statemachine.schema.plans import Plan, PlanStatus
 from statemachine.schema.populations import Population
+from statemachine.settings import branches as branch_settings
 from statemachine.state import State
+from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 
 #: variations that are drawn before the settings of the strongest stay as they are, since the config takes none of them

@@ -15,17 +15,17 @@ from executors.engines import heuristic_weights
 from executors.jobs.search_messages import Candidates, Question, join, split
 from executors.text import numbers
 from ringrift_cluster.controllers.work_defaults import complete
-from statemachine import setting_texts
 from statemachine.commands import Command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import AddWork
-from statemachine.matches.tallies import score_of_counts
-from statemachine.program_templates import Template
+from statemachine.experiments.searches import FAILED, evaluation_name, is_better, named
 from statemachine.schema.searches import Search, SearchStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
-from statemachine.searches import FAILED, evaluation_name, is_better, named
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.state import State
+from statemachine.tallies import score_of_counts
 
 #: the template that starts the optimizer; it is made with the first search
 TEMPLATE = "search-ask"
@@ -182,4 +182,4 @@ def _reached(search: StartSearch, value: str) -> bool:
 def _template() -> ChangeSetting:
     argv = ("{python}", "-m", "executors.workloads.cma_es")
     value = Template(argv=argv, require_counts=("candidates",))
-    return ChangeSetting(f"template/{TEMPLATE}", setting_texts.encode(value), expected_version=0, by="searches")
+    return ChangeSetting(f"template/{TEMPLATE}", settings_codec.encode(value), expected_version=0, by="searches")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import islice
 
-from statemachine import hung_jobs, quarantine
 from statemachine.commands import Command
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.peers import DrainPeer
+from statemachine.jobs import hung_jobs, quarantine
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.schema.peers import Peer
 from statemachine.state import State

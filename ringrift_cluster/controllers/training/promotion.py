@@ -18,12 +18,12 @@ from statemachine.commands import Command
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.gauntlets import watch_of
-from statemachine.matches.tallies import games_of
-from statemachine.models import failed_tests_of, model_of
+from statemachine.evaluation.gauntlets import watch_of
+from statemachine.models.registry import failed_tests_of, model_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import games_of
 from statemachine.types import Evidence
 
 #: a candidate is tested again so long after its test failed; the wait doubles with each failure

@@ -14,13 +14,13 @@ from ringrift_cluster.controllers.work_items import is_available
 from statemachine import queries
 from statemachine.commands import Command
 from statemachine.commands.models import RollbackModel
-from statemachine.game_configs import GameConfig
-from statemachine.matches.gauntlets import watch_of
-from statemachine.matches.tallies import score_of
-from statemachine.models import model_of
+from statemachine.evaluation.gauntlets import watch_of
+from statemachine.models.registry import model_of
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
+from statemachine.tallies import score_of
 
 
 def watch_champions(state: State) -> list[Command]:

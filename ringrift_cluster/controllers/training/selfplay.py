@@ -16,16 +16,19 @@ from ringrift_cluster.controllers.training.validation import may_be_first
 from ringrift_cluster.controllers.work_defaults import with_files
 from ringrift_cluster.controllers.work_items import models_read, next_name, params_at, work_item
 from ringrift_cluster.scheduler.node_cache import Nodes, nodes_of
-from statemachine import queries, speeds
+from statemachine import queries
+from statemachine.accounting import speeds
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.commands import Command
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig, Selfplay
-from statemachine.matches.elo import target_reached
+from statemachine.evaluation.elo import target_reached
 from statemachine.schema.peers import PeerStatus
 from statemachine.schema.work import LIVE_WORK, WorkStatus
+from statemachine.settings.game_configs import GameConfig, Selfplay
 from statemachine.state import State
 from statemachine.types import Input, Needs
+from statemachine.work import availability
+from statemachine.work.window import learnt_from, window
 
 
 def queue_selfplay(state: State) -> list[Command]:
@@ -117,9 +120,9 @@ def _jobs_wanted(state: State, key: str, selfplay: Selfplay, games_a_job: float)
         return 0
     if not selfplay.ahead_games:
         return math.inf
-    totals = queries.learnt_from(state, key)
+    totals = learnt_from(state, key)
     unused = totals.new_games if totals else 0
-    if not queries.window(state, key, 1, there=True):
+    if not window(state, key, 1, there=True):
         # Games whose files are all lost are never used, and would block selfplay for ever.
         unused = 0
     return max(math.ceil((selfplay.ahead_games - unused) / games_a_job), 0)
@@ -170,7 +173,7 @@ def _lost(state: State, key: str, champion: str) -> list[str]:
 
     After a rollback from a lost champion such items would count as the stock for ever.
     """
-    gone = models_read(state, key, queries.unserved) - {champion}
+    gone = models_read(state, key, availability.unserved) - {champion}
     group = state.index.group("selfplay", key)
     if not gone or group is None:
         return []

@@ -30,17 +30,18 @@ from ringrift_cluster.controllers.work_items import (
     work_item,
 )
 from statemachine import queries
+from statemachine.artifacts.removals import training_chain
 from statemachine.commands import FEATURE_LEVELS, Command
 from statemachine.commands.work import AddWork, AddWork3, CancelWork
-from statemachine.game_configs import GameConfig, Training
-from statemachine.matches.validations import failed_validation
-from statemachine.removals import training_chain
+from statemachine.evaluation.validations import failed_validation
 from statemachine.schema.figures import Totals
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig, Training
 from statemachine.state import State
 from statemachine.types import Input
-from statemachine.window_inputs import games_inputs
+from statemachine.work import availability
+from statemachine.work.window import games_inputs, learnt_from, window
 
 #: the most files that a command lists as inputs; `AddWork` allows 1,024 inputs
 MAX_FILES = 1_000
@@ -52,7 +53,7 @@ def queue_training(state: State) -> list[Command]:
     """Queue one training at a time for each config, and none while too many candidates wait for their test."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        totals = queries.learnt_from(state, key)
+        totals = learnt_from(state, key)
         if not config.enabled or totals is None:
             continue
         waiting = state.work.get(state.index.unique.get(f"training/{key}", ""))
@@ -96,7 +97,7 @@ def _train(state: State, key: str, config: GameConfig, totals: Totals) -> list[C
 
 def _with_window(state: State, item: AddWork, games: int) -> AddWork | None:
     """Return the item with the training window as its inputs, or None if no node can deliver any games."""
-    files = queries.window(state, item.config, games, there=True)
+    files = window(state, item.config, games, there=True)
     if not files:
         return None
     if len(files) > MAX_FILES and state.cluster.feature_level >= FEATURE_LEVELS[AddWork3]:
@@ -133,7 +134,7 @@ def _parent(state: State, key: str, config: GameConfig) -> str:
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
     there = [digest for digest in queries.models_there(state, key) if state.models[digest].seq > since]
-    if champion and state.models[champion].config != key and not queries.unserved(state, champion):
+    if champion and state.models[champion].config != key and not availability.unserved(state, champion):
         there.append(champion)  # a branch has that of its parent at first
     fit = (one for one in there if one == champion or not _is_weaker(state, key, config, one, champion))
     return next(fit, there[0] if there else "")

@@ -31,9 +31,9 @@ from statemachine.alarms.failing import again_at_ms
 from statemachine.commands import Command
 from statemachine.commands.models import RefuseModel
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig
-from statemachine.matches.validations import failed_validation, validations
+from statemachine.evaluation.validations import failed_validation, validations
 from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
 #: games of a validation, in whole groups

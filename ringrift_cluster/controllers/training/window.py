@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from statemachine.game_configs import Training
+from statemachine.settings.game_configs import Training
 
 #: of the window's growth: KataGo's `taper-window-exponent`
 WINDOW_EXPONENT = 0.65

@@ -14,10 +14,10 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
+from statemachine.feature_levels import type_at
 from statemachine.queries import Assignment
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
-from statemachine.setting_levels import type_at
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, STUBBORN, UNTIL_GO, WAIT, Node, first_steps, node, strays_of
 from tests.executors.memory import QUICK, MemoryCluster, eventually

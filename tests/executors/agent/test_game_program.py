@@ -11,7 +11,7 @@ import pytest
 from executors.agent import game_program
 from executors.agent.game_program import GameProgram
 from executors.engines.protocol import BadMove, NoTurn
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from tests.executors import sticks
 
 Starts = Callable[..., GameProgram]

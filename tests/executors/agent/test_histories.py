@@ -9,14 +9,14 @@ import signal
 from contextlib import suppress
 from pathlib import Path
 
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
-from statemachine.program_templates import Restart
 from statemachine.schema.jobs import LIVE_JOB, Actual
 from statemachine.schema.work import OPEN_WORK, WorkStatus
 from statemachine.settings import Timing
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Restart
 from tests.executors.agents import Node, program, run, strays_of
 from tests.executors.memory import MemoryCluster, eventually
 
@@ -55,7 +55,7 @@ finish()
 
 
 def place_what_waits(cluster: MemoryCluster) -> None:
-    cluster.must(ChangeSetting("timing", setting_texts.encode(TIMING)))  # moves the clock
+    cluster.must(ChangeSetting("timing", settings_codec.encode(TIMING)))  # moves the clock
     for work in list(cluster.state.work.values()):
         live = sum(job.actual in LIVE_JOB for job in cluster.state.jobs.values())
         if work.status is WorkStatus.PENDING and work.ready_at_ms <= cluster.state.now_ms and live < 8:

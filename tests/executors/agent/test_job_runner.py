@@ -13,9 +13,9 @@ from executors.machine import host
 from executors.process import control as process_control
 from statemachine.commands.jobs import FailJob, StopJob
 from statemachine.commands.work import CancelWork
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, node, program, strays_of
 from tests.executors.memory import eventually
 

@@ -9,8 +9,8 @@ import pytest
 
 from executors.agent.node_programs import PAUSE_S, NodePrograms
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.program_templates import Template
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Template
 from tests.executors.agents import GAMES, OPTIONS, node, program
 from tests.executors.memory import eventually
 

@@ -22,11 +22,11 @@ from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.work import AddWork
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.matches.tallies import score_of
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion, ProjectVersions
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.tallies import score_of
 from statemachine.types import Input, PeerFacts
 from tests.executors import sticks
 from tests.executors.agents import OPTIONS, Node, node, run

@@ -15,9 +15,9 @@ from executors.machine import host
 from statemachine.commands import decode_command
 from statemachine.commands.jobs import FailJob, RestartJob, StopJob
 from statemachine.commands.peers import JoinPeer
-from statemachine.program_templates import Restart
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Restart
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, Node, node, program, strays_of
 from tests.executors.memory import QUICK, MemoryCluster, eventually

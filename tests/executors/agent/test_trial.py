@@ -16,8 +16,8 @@ from executors.engines import heuristic_weights
 from executors.process import control as process_control
 from executors.process import shim
 from executors.types import Report
-from statemachine import setting_texts
-from statemachine.program_templates import OutputRule, Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import OutputRule, Template
 
 STAND_INS = Path(__file__).parents[1] / "stand_ins"
 TEMPLATES = Path(__file__).parents[3] / "deploy" / "templates"
@@ -26,7 +26,7 @@ from standing_in import array, database  # noqa: E402
 
 
 def shipped(name: str) -> Template:
-    decoded = setting_texts.decode(f"template/{name}", (TEMPLATES / f"{name}.json").read_text())
+    decoded = settings_codec.decode(f"template/{name}", (TEMPLATES / f"{name}.json").read_text())
     assert isinstance(decoded, Template)
     return replace(decoded, tree=str(STAND_INS))
 

@@ -13,7 +13,7 @@ import pytest
 from executors.agent import version_match
 from executors.agent.version_match import NotPlayed, Side, Stopped, opening, play_out, result_of, seatings
 from executors.engines.protocol import Turn
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from tests.executors import sticks
 
 

@@ -14,9 +14,9 @@ from executors.jobs.logs import Logs
 from statemachine import settings
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import StopJob
-from statemachine.program_templates import OutputRule, Restart, Template
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
 from tests.executors.hosts import site

@@ -13,7 +13,7 @@ from executors.game_records.duplicates import MOVES, games_of, played_before
 from executors.process.shim_client import ExitRecord
 from executors.results.collect import NoResult, collect_result
 from executors.results.outcome import decode_result
-from statemachine.program_templates import OutputRule, Template
+from statemachine.settings.templates import OutputRule, Template
 from tests.support.state_machine import CONFIG, claimable, claimed, completed, given
 
 ENDED = ExitRecord(0, 0, "exited", 0.0, 0.0)

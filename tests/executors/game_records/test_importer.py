@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from executors.game_records.importer import BROKEN, COPIES, EMPTY, OTHER, GameFile, NoGames, Unknown, read, shared
 from executors.workloads import shards
-from statemachine.program_templates import OutputRule
+from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
 from tests.support.state_machine import digest_of
 

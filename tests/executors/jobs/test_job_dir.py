@@ -12,7 +12,7 @@ from executors.process import control as process_control
 from executors.results.progress import ProgressReader
 from executors.storage.file_copies import link_or_copy, remove_tree
 from executors.types import Progress
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 
 @pytest.fixture

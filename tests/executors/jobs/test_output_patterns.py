@@ -8,8 +8,8 @@ import pytest
 import regex
 
 from executors.jobs.output_patterns import MAX_LINE_CHARS, matches, newest, search, slow
-from statemachine import setting_texts
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 
 SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
 
@@ -57,7 +57,7 @@ def test_usual_patterns_are_taken() -> None:
 
 
 def msgspec_template(path: Path) -> Template:
-    decoded = setting_texts.decode(f"template/{path.stem}", json.dumps(json.loads(path.read_text())))
+    decoded = settings_codec.decode(f"template/{path.stem}", json.dumps(json.loads(path.read_text())))
     assert isinstance(decoded, Template)
     return decoded
 

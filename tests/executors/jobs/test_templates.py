@@ -18,8 +18,8 @@ from executors.jobs.templates import (
     validate,
 )
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 WORK = AddWork("w1", "selfplay", config="square8_2p", params={"games": "50", "model": "by-parameter"})

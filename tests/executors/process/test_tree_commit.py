@@ -10,9 +10,9 @@ import pytest
 
 from executors.process import tree_commit
 from executors.storage.file_copies import copy_tree
-from statemachine import project_versions
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.schema.work import WorkStatus
+from statemachine.settings import projects
 from tests.executors.agents import GAMES, OPTIONS, node, program
 from tests.executors.memory import eventually
 
@@ -60,7 +60,7 @@ def test_git_is_asked_again_only_after_a_change(tree: Path, monkeypatch: pytest.
     assert {copies.commit() for _ in range(3)} == {first}
     assert copies.asked == 1
     (tree / "play.py").write_text("print(12)")
-    assert {copies.commit() for _ in range(3)} == {first + project_versions.DIRTY}
+    assert {copies.commit() for _ in range(3)} == {first + projects.DIRTY}
     assert copies.asked == 2
     git(tree, "commit", "-qam", "two")
     second = git(tree, "rev-parse", "HEAD")
@@ -87,4 +87,4 @@ async def test_the_result_of_a_job_has_the_commit_of_its_tree(tmp_path: Path, tr
         one.cluster.must(RaiseFeatureLevel(3))
         one.granted(program(GAMES, tree=str(tree)))
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
-        assert one.cluster.work("w").metrics[project_versions.COMMIT] == git(tree, "rev-parse", "HEAD")
+        assert one.cluster.work("w").metrics[projects.COMMIT] == git(tree, "rev-parse", "HEAD")

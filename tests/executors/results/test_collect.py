@@ -18,8 +18,8 @@ from executors.jobs.job_dir import JobDir
 from executors.results.progress import WINDOW_BYTES, ProgressReader
 from executors.types import Progress
 from statemachine.commands.jobs import StopJob
-from statemachine.program_templates import OutputRule, Template
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import OutputRule, Template
 from tests.executors.agents import node, program
 from tests.executors.memory import eventually
 

@@ -18,8 +18,8 @@ from executors.results.outcome import (
     judge,
 )
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
 from statemachine.schema.work import Work, WorkStatus
+from statemachine.settings.templates import Template
 from statemachine.types import MatchResult, Tally
 
 PLAIN = Template(argv=("p",))

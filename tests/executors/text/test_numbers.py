@@ -15,7 +15,7 @@ from executors.process.shim_client import ExitRecord
 from executors.results import collect, summary
 from executors.text import numbers, terminal
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from statemachine.types import MAX_COUNT
 
 counts = st.integers(0, MAX_COUNT)

@@ -13,7 +13,7 @@ from executors.tracking import recorder as loss_recorder
 from executors.tracking.reader import LossFiles, curves
 from executors.tracking.recorder import LossRecorder, run_folder, run_name
 from executors.tracking.tensorboard import Point
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 from tests.executors.tracking.test_tensorboard import records
 
 CONFIG, WORK = "hex8_2p", "training-hex8_2p-g12-0"

@@ -14,7 +14,7 @@ from executors.workloads.contract import StopSignal, WorkloadError
 from statemachine.commands import encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.searches import BeginGeneration, StartSearch
-from statemachine.searches import FAILED, MAX_NUMBERS
+from statemachine.experiments.searches import FAILED, MAX_NUMBERS
 from statemachine.types import Dimension
 
 MIXED = (

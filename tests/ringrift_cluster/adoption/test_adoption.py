@@ -21,10 +21,10 @@ from ringrift_cluster.adoption.stage_trials import misfit, try_stages
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.protocol.settings import SettingView
-from statemachine import setting_texts
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import sticks
 from tests.support.feeding import Voter, services_of
@@ -422,11 +422,11 @@ def test_a_new_step_leaves_the_others_as_somebody_has_set_them() -> None:
         for steps in ((export, own), (Step("export", Stage("export")), Step("left-out", Stage("there")), again))
     )
     there = {
-        name: SettingView(name, Raw(setting_texts.encode(value).encode()), 1, by, 1)
+        name: SettingView(name, Raw(settings_codec.encode(value).encode()), 1, by, 1)
         for name, value, by in [("config/c", old, "cli")]
         + [(f"template/{one}", Template(("run",)), "adopt") for one in ("export", "own", "there")]
     }
-    (grown,) = setting_changes.with_new_stages(there, {"config/c": Raw(setting_texts.encode(new).encode())}).values()
+    (grown,) = setting_changes.with_new_stages(there, {"config/c": Raw(settings_codec.encode(new).encode())}).values()
     assert msgspec.json.decode(grown.value, type=GameConfig).steps == (export, again, own)
 
 

@@ -19,8 +19,7 @@ from ringrift_cluster.api.context import Files, NodeLinks, Process, Services, Sh
 from ringrift_cluster.api.examples import BEAT, DIGEST, PEER, RESULT
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
-from statemachine import setting_texts
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob
@@ -30,8 +29,9 @@ from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Code, Refused
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.templates import Template
 from statemachine.types import Beat, Evidence, Output, Scope
 from tests.ringrift_cluster.api.guarded import ROOT, sha
 from tests.support.memory_replica import MemoryReplica
@@ -71,8 +71,8 @@ def populate(replica: MemoryReplica) -> None:
     """A peer, a champion and a candidate, a gauntlet, a match, a finished and two open items."""
     game = GameConfig(initial=stage(), selfplay=Selfplay(stage()), training=Training(stage()), gate=Gate(stage()))
     replica.run(
-        ChangeSetting("template/selfplay", setting_texts.encode(Template(argv=("python", "-V")))),
-        ChangeSetting(f"config/{CONFIG}", setting_texts.encode(game)),
+        ChangeSetting("template/selfplay", settings_codec.encode(Template(argv=("python", "-V")))),
+        ChangeSetting(f"config/{CONFIG}", settings_codec.encode(game)),
         JoinPeer(
             peer="gpu-1",
             incarnation=PEER.incarnation,

@@ -19,9 +19,8 @@ from ringrift_cluster.api.context import Services, ShutdownOrder
 from ringrift_cluster.api.examples import GPU, PEER
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.old_clients.paths import GONE
-from statemachine import setting_texts
 from statemachine import settings as st
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet
@@ -29,8 +28,9 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Rejected, Result
+from statemachine.feature_levels import Since
 from statemachine.replica import Proposed
-from statemachine.setting_levels import Since
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.endpoints import ENDPOINTS
@@ -222,7 +222,7 @@ async def test_a_setting_needs_its_feature_level_only_where_it_says_something_ne
     async def put(value: object) -> httpx.Response:
         return await client.put("/settings/controller/placement", json={"value": value})
 
-    monkeypatch.setitem(setting_texts.GROUPS, "controller", Later)
+    monkeypatch.setitem(settings_codec.GROUPS, "controller", Later)
     assert (await put({"enabled": False, "note": ""})).is_success
     # What is read can be written at a node of an earlier release, which refuses unknown fields.
     assert (await client.get("/settings/controller/placement")).json()["value"] == {
@@ -252,7 +252,7 @@ async def test_settings_that_came_later_are_not_shown_before(client: httpx.Async
             fields = {path for path in known[name.partition("/")[0]] if path and not set(path) & set(".[{")}
             assert set(value) == fields, name
             assert (await client.put(f"/settings/{name}", json={"value": value})).is_success
-        missing = setting_texts.GROUPS.keys() - known.keys()
+        missing = settings_codec.GROUPS.keys() - known.keys()
         assert {(await client.get(f"/settings/{name}")).status_code for name in missing} <= {404}
 
 
@@ -282,7 +282,7 @@ async def test_below_level_2_a_quick_gauntlet_plays_the_games_that_the_config_as
     game = replica.machine.state.config(CONFIG)
     assert game is not None
     lower = msgspec.structs.replace(game, gate=msgspec.structs.replace(game.gate, floor_games=floor))
-    replica.run(ChangeSetting(f"config/{CONFIG}", setting_texts.encode(lower)))
+    replica.run(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(lower)))
     await client.post("/gauntlet/run", json={"config": CONFIG, "gauntlet_id": "g-1", "mode": mode})
     spec = replica.machine.state.gauntlets["g-1"].spec
     assert (spec.floor_games, spec.cap_games) == (floor, cap)

@@ -15,10 +15,10 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import Authorizer, proof
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
+from statemachine.cluster.tokens import GRANTS
 from statemachine.commands.cluster import PauseCluster
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.commands.work import AddWork
-from statemachine.tokens import GRANTS
 from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed, sha
 from tests.ringrift_cluster.api.test_openapi import KNOWN

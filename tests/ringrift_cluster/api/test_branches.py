@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from statemachine.commands.branches import BranchSpec
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion, ProjectVersions
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import setting

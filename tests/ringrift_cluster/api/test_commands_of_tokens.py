@@ -12,7 +12,7 @@ import pytest
 from ringrift_cluster.api.authorizer import REQUIRED_SCOPE, Caller
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.problems import Problem
-from statemachine import setting_texts, settings
+from statemachine import settings
 from statemachine.commands import Command, Effect, Once, Signed
 from statemachine.commands.artifacts import (
     AddGames,
@@ -40,6 +40,7 @@ from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.errors import Done, Rejected
 from statemachine.replica import Proposed
 from statemachine.schema.jobs import Actual
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, JobProgress, PeerFacts, Scope
 from tests.ringrift_cluster.api.guarded import bearer, proposed
 from tests.support.memory_replica import MemoryReplica
@@ -119,7 +120,7 @@ async def test_a_node_speaks_for_the_hosts_whose_gateway_it_is(door: httpx.Async
     join = JoinPeer("h1", 1, "boot", "ssh", "http://gpu-1:1", PeerFacts())
     for gateway, status in (("gpu-2", 403), ("gpu-1", 200)):
         host = settings.Host(gateway=gateway, address="10.0.0.9", user="u")
-        replica.run(ChangeSetting("host/h1", setting_texts.encode(host)))
+        replica.run(ChangeSetting("host/h1", settings_codec.encode(host)))
         assert (await proposed(door, "node", join)).status_code == status
 
 

@@ -6,12 +6,12 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.examples import DIGEST
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork, PlaceWork
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, MatchResult, Tally
 from tests.ringrift_cluster.api.conftest import CONFIG, train
 from tests.support.memory_replica import MemoryReplica
@@ -24,7 +24,7 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     machine = st.Machine(cents=400)
-    replica.run(ChangeSetting("machine/gpu-1", setting_texts.encode(machine)))
+    replica.run(ChangeSetting("machine/gpu-1", settings_codec.encode(machine)))
     for number in range(2):
         replica.run(AddWork(f"x-{number}", "export", "hex8_3p", template="selfplay"))
         (peer,) = [row for row in replica.machine.state.peers.values() if row.peer == "gpu-1"]
@@ -35,7 +35,7 @@ async def test_jobs_are_summed_by_config_and_node_since_a_moment(
     assert (row["config"], row["jobs"], row["cost"]["machine_ms"]) == ("hex8_3p", 2, 2 * 3 * MINUTE)
     assert found["total"]["machine_ms"] == sum(row["cost"]["machine_ms"] for row in found["rows"])
     assert (await client.get("/costs?hours=0")).status_code == 400
-    replica.run(ChangeSetting("retention", setting_texts.encode(st.Retention(work_ms=2 * MINUTE))))
+    replica.run(ChangeSetting("retention", settings_codec.encode(st.Retention(work_ms=2 * MINUTE))))
     assert (await client.get("/costs")).json()["hours"] == 2 / 60, "what is older is deleted"
 
 

@@ -15,12 +15,12 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.protocol.events import KINDS
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork, ClaimWork
 from statemachine.replica import Halted, Read
+from statemachine.settings import codec as settings_codec
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.memory_replica import MemoryReplica
 
@@ -169,7 +169,7 @@ async def test_a_follower_sees_everything_in_order_and_ends_at_its_limit(
     following = asyncio.create_task(client.get("/events?since=-1&follow=true&kinds=WorkQueued&limit=1200"))
     for _ in range(20):
         await asyncio.sleep(0)
-    replica.run(ChangeSetting("limits", setting_texts.encode(st.Limits(pending_per_class=5_000))))
+    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=5_000))))
     for at in range(0, 1200, 300):
         add(replica, *names[at : at + 300])
         await asyncio.sleep(0)
@@ -193,7 +193,7 @@ async def test_a_reader_that_fell_behind_the_ring_is_told_what_it_missed(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     seen = replica.machine.state.cluster.event_seq
-    replica.run(ChangeSetting("limits", setting_texts.encode(st.Limits(events=5))))
+    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
     add(replica, *(f"e-{n}" for n in range(20)))
     gap, *kept = lines(await client.get("/events", params={"since": seen}))
     assert gap["kind"] == "EventsLost"
@@ -207,7 +207,7 @@ async def test_who_asks_for_a_longer_time_than_is_kept_is_told_what_is_lost(
 ) -> None:
     day = {"max_age_seconds": 86_400}
     assert lines(await client.get("/events", params=day)) == lines(await client.get("/events"))
-    replica.run(ChangeSetting("limits", setting_texts.encode(st.Limits(events=5))))
+    replica.run(ChangeSetting("limits", settings_codec.encode(st.Limits(events=5))))
     add(replica, *(f"e-{n}" for n in range(20)))
     gap, *kept = lines(await client.get("/events", params=day))
     assert (gap["kind"], gap["detail"]) == ("EventsLost", {"from": "1", "to": str(kept[0]["seq"] - 1)})

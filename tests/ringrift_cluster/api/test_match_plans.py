@@ -12,15 +12,15 @@ from executors.engines import version_players
 from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.config.settings_profiles import templates
 from ringrift_cluster.controllers.evaluation.match_plans import play_plans
-from statemachine import setting_texts
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.plans import EndPlan
-from statemachine.game_configs import GameConfig, Gate, Stage
-from statemachine.program_templates import Template
-from statemachine.project_versions import ProjectVersion, ProjectVersions
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Stage
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.memory_replica import MemoryReplica
@@ -39,8 +39,8 @@ def replica(replica: MemoryReplica) -> MemoryReplica:
     gate = Gate(Stage(template="evaluation"))
     changed = GameConfig(config.initial, config.selfplay, config.training, gate)
     replica.run(
-        ChangeSetting("template/evaluation", setting_texts.encode(templates(0)["evaluation"])),
-        ChangeSetting(f"config/{CONFIG}", setting_texts.encode(changed)),
+        ChangeSetting("template/evaluation", settings_codec.encode(templates(0)["evaluation"])),
+        ChangeSetting(f"config/{CONFIG}", settings_codec.encode(changed)),
     )
     return replica
 

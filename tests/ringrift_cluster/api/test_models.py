@@ -6,10 +6,10 @@ import httpx
 import pytest
 
 from ringrift_cluster.api.examples import DIGEST
-from statemachine import setting_texts
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train
 from tests.support.memory_replica import MemoryReplica
 
@@ -84,6 +84,6 @@ async def test_what_has_changed_since_a_training_is_told_to_who_repeats_it(
     same = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
     assert [note[:40] for note in same["notes"]] == ["its code is that of the node that runs i"]
     replica.tick(5_000)
-    replica.run(ChangeSetting("template/selfplay", setting_texts.encode(Template(("true",)))))
+    replica.run(ChangeSetting("template/selfplay", settings_codec.encode(Template(("true",)))))
     later = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
     assert later["notes"][0] == "template/selfplay was changed since; the present one runs"

@@ -11,7 +11,7 @@ from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
-from statemachine.game_configs import GameConfig, Step
+from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

@@ -14,16 +14,16 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.authorizer import proof
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.examples import DIGEST, PEER
-from statemachine import setting_texts
+from statemachine.cluster.tokens import node_token_name
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import RecordHeartbeats
 from statemachine.commands.plans import EndPlan, StartPlan
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.program_templates import Template
-from statemachine.project_versions import LISTED
-from statemachine.tokens import node_token_name
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.types import Beat, Format, Scope
+from statemachine.work.project_versions import LISTED
 from tests.support.memory_replica import MemoryReplica
 
 COMMITS = ("3f2a" * 10, "3fff" * 10, "8000" * 10)
@@ -88,7 +88,7 @@ async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClie
     first = await added(client, b"first")
     program = Template(("play",), project="othello")
     replica.run(
-        ChangeSetting("template/play", setting_texts.encode(program)),
+        ChangeSetting("template/play", settings_codec.encode(program)),
         AddWork("w", "selfplay", template="play", priority=99),
         ClaimWork("c", "worker", work_types=("selfplay",)),
     )

@@ -11,7 +11,7 @@ from ringrift_cluster.api.examples import DIGEST
 from ringrift_cluster.monitoring import ratings
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
-from statemachine.matches.elo import rankings
+from statemachine.evaluation.elo import rankings
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, train
 from tests.support.memory_replica import MemoryReplica

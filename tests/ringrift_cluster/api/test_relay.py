@@ -39,13 +39,13 @@ from ringrift_cluster.relay.client import TunnelClient
 from ringrift_cluster.relay.protocol import AnswerHead, RelayedCaller
 from ringrift_cluster.relay.server import TunnelServer
 from ringrift_cluster.security.secret_text import hash_of
-from statemachine import setting_texts
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.types import Gpu, PeerFacts, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DirectHeartbeats, populate
 from tests.support.memory_replica import MemoryReplica
@@ -70,7 +70,7 @@ def peopled(replica: MemoryReplica) -> MemoryReplica:
         JoinPeer(peer="f1", incarnation=1, boot_id="b", role="follower", address="http://f1:1", facts=PeerFacts()),
         AddWork(work="far", work_type="export"),
         ClaimWork(claim="c", peer="f1", work_types=("export",)),
-        ChangeSetting("template/true", setting_texts.encode(Template(argv=("{python}", "-c", PROGRAM)))),
+        ChangeSetting("template/true", settings_codec.encode(Template(argv=("{python}", "-c", PROGRAM)))),
         *(CreateToken(s, s, hash_of(f"{s}-secret"), "f1" if s is Scope.NODE else "") for s in Scope),
     )
     return replica
@@ -335,7 +335,7 @@ async def test_the_command_line_reaches_a_node_by_its_name(pair: Pair) -> None:
 
 async def test_a_trial_whose_caller_goes_away_is_stopped_and_one_runs_at_a_time(pair: Pair) -> None:
     sleeper = Template(argv=("{python}", "-c", "import time; time.sleep(60)"))
-    wish = {"template": msgspec.json.decode(setting_texts.encode(sleeper)), "node_id": "f1", "grace_seconds": 0}
+    wish = {"template": msgspec.json.decode(settings_codec.encode(sleeper)), "node_id": "f1", "grace_seconds": 0}
     async with pair.client.stream("POST", "/workload/try", json=wish, headers=bearer("admin")) as answer:
         lines = answer.aiter_lines()
         started = json.loads(await anext(lines))

@@ -11,7 +11,6 @@ import pytest
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob
@@ -19,8 +18,9 @@ from statemachine.commands.matches import VoidMatch
 from statemachine.commands.peers import JoinPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Desired
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from statemachine.types import MatchResult, PeerFacts, Scope, Tally
 from tests.support.memory_replica import MemoryReplica
 
@@ -31,11 +31,12 @@ FACTS = PeerFacts(cpu_slots=4, labels=("ssh",))
 @pytest.fixture(autouse=True)
 def _hosts(replica: MemoryReplica) -> None:
     template = Template(("play", "{participant_a}", "{participant_b}"))
-    replica.run(ChangeSetting("template/tournament", setting_texts.encode(template)))
+    replica.run(ChangeSetting("template/tournament", settings_codec.encode(template)))
     for name in ("h1", "h2"):
         host = st.Host(gateway="a", address="10.0.0.9", user="u")
         replica.run(
-            ChangeSetting(f"host/{name}", setting_texts.encode(host)), JoinPeer(name, 1, name, "ssh", "http://a", FACTS)
+            ChangeSetting(f"host/{name}", settings_codec.encode(host)),
+            JoinPeer(name, 1, name, "ssh", "http://a", FACTS),
         )
 
 

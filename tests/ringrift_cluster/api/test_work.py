@@ -17,10 +17,10 @@ from statemachine.commands import decode_command
 from statemachine.commands.jobs import CompleteJob, RestartJob
 from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.feature_levels import as_known_at
 from statemachine.replica import Busy, NoLeader, Proposed, ReplicaError
 from statemachine.schema.work import WorkStatus
-from statemachine.setting_levels import as_known_at
+from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import CONFIG, claimed, digest_of, item, model_file, setting

@@ -226,7 +226,7 @@ class Site:
     def run(self, hours: float) -> None:
         """Let virtual time pass."""
         until = self.world.now + hours * HOUR_S
-        step = mock.patch("statemachine.cluster.MAX_STEP_MS", int(STEP_S * 1000))
+        step = mock.patch("statemachine.cluster.control.MAX_STEP_MS", int(STEP_S * 1000))
         with step, mock.patch("ringrift_cluster.autoscaler.runner.IDLE_S", STEP_S / 2):
             try:
                 while self.world.now < until:

@@ -19,10 +19,10 @@ from ringrift_cluster.autoscaler.instances import (
     found_by_name,
     next_step,
 )
+from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
-from statemachine.last_copies import COPY_MS
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
 from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting

@@ -21,7 +21,7 @@ from ringrift_cluster.replication.server import FeedApp
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import KeepModel, PromoteModel
-from statemachine.project_versions import ProjectVersion, ProjectVersions
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.snapshot_format import SnapshotDamaged
 from statemachine.types import Evidence
 from tests.support.feeding import Voter

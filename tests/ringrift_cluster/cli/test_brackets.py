@@ -9,7 +9,7 @@ import pytest
 from ringrift_cluster.api.routes.tournaments import match_view
 from ringrift_cluster.cli.brackets import draw
 from ringrift_cluster.protocol.tournaments import MatchView
-from statemachine.matches.progress import read
+from statemachine.evaluation.progress import read
 from statemachine.schema.plans import Forfeit
 from statemachine.types import Format
 from tests.support.plans import by_chance, by_strength, plan, play_out

@@ -15,9 +15,9 @@ from ringrift_cluster.api import examples
 from ringrift_cluster.cli.nodes import OVERDUE_S, STALLED_S, DrainProgress, seconds, watch_drain
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.peers import PeerView, Removal
+from statemachine.artifacts.last_copies import LastCopies
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
 from statemachine.commands.peers import JoinPeer, LeavePeer
-from statemachine.last_copies import LastCopies
 from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts

@@ -16,7 +16,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
-from statemachine.project_versions import ProjectVersions
+from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 from tests.ringrift_cluster.adoption.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.adoption.test_checkout_files import git, write

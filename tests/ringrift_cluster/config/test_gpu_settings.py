@@ -12,7 +12,7 @@ from executors.workloads import games, net
 from executors.workloads.modelfile import NetSpec
 from ringrift_cluster.config import node_settings, settings_profiles
 from ringrift_cluster.config.members import SettingsError
-from statemachine.game_configs import GameConfig
+from statemachine.settings.game_configs import GameConfig
 
 
 def load(folder: Path, value: str) -> tuple[str, ...] | None:

@@ -16,10 +16,10 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.errors import Done, Rejected
-from statemachine.game_configs import GameConfig
 from statemachine.machine import StateMachine
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.settings.game_configs import GameConfig
+from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 PROGRAMS = {

@@ -13,9 +13,10 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.jobs import SaveCheckpoint
 from statemachine.commands.models import KeepModel, PromoteModel, RefuseModel, ReproduceModel
 from statemachine.commands.plans import EndPlan, StartPlan
-from statemachine.project_versions import PROJECT, ProjectVersion
 from statemachine.settings import Retention
+from statemachine.settings.projects import ProjectVersion
 from statemachine.types import Evidence, Format, Input, Output
+from statemachine.work.project_versions import PROJECT
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

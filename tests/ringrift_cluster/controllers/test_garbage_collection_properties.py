@@ -9,18 +9,19 @@ from msgspec.structs import replace
 
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts, expired
 from ringrift_cluster.controllers.training.window import window_games
-from statemachine import queries
 from statemachine.commands.artifacts import AddGames, AddHolder, DropHolder, RegisterArtifact, RemoveArtifacts
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.models import KeepModel
 from statemachine.commands.plans import StartPlan
 from statemachine.errors import Done
-from statemachine.game_configs import Stage, Step
 from statemachine.schema.jobs import Job
 from statemachine.schema.work import OPEN_WORK
 from statemachine.settings import Retention
+from statemachine.settings.game_configs import Stage, Step
 from statemachine.types import Format, Input, Output
+from statemachine.work import window as work_window
+from statemachine.work.window import learnt_from
 from tests.support.fleet import Fleet
 from tests.support.state_machine import digest_of, item, setting
 
@@ -90,9 +91,9 @@ class History(Fleet):
         files.update(row.model for row in state.branches.values() if row.status == "running")
         files.update(p[:64] for row in state.plans.values() if row.status == "running" for p in row.spec.players)
         for key, config in state.configs().items():
-            totals = queries.learnt_from(state, key)
+            totals = learnt_from(state, key)
             window = window_games(config.training, totals.games_behind if totals else 0)
-            files.update(row.digest for row in queries.window(state, key, window, there=True))
+            files.update(row.digest for row in work_window.window(state, key, window, there=True))
         return files
 
     def expire(self) -> None:

@@ -11,11 +11,11 @@ from ringrift_cluster.api.new_items import Notes, misfit
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.work_defaults import complete, stage_problem
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs
 from statemachine.commands.searches import BeginGeneration, StartSearch
 from statemachine.commands.work import AddWork, ClaimWork
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Dimension, Input, JobProgress, Needs
 from tests.support.fleet import Fleet
 
@@ -39,8 +39,8 @@ def adopted(request, tmp_path_factory):
     made = Fleet()
     for path in sorted(project.TEMPLATES.glob("*.json")):
         setting = project.placed(project.shipped(path.stem), checkout, "python")
-        made.apply(ChangeSetting(f"template/{path.stem}", setting_texts.encode(setting)))
-    made.apply(ChangeSetting(f"config/{CONFIG}", setting_texts.encode(project.game_config(found, CONFIG))))
+        made.apply(ChangeSetting(f"template/{path.stem}", settings_codec.encode(setting)))
+    made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(project.game_config(found, CONFIG))))
     return made, request.param
 
 

@@ -10,7 +10,7 @@ from ringrift_cluster.diagnostics.pipeline import idle_stage
 from statemachine.commands.artifacts import AddGames, RemoveArtifacts
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.models import PromoteModel
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

@@ -21,7 +21,7 @@ from ringrift_cluster.monitoring.history_store import KEEP_MIN, HistoryStore, me
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork
-from statemachine.matches.elo import champion_among
+from statemachine.evaluation.elo import champion_among
 from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures

@@ -11,7 +11,7 @@ import msgspec
 from executors.results.outcome import ResultFile
 from ringrift_cluster.node import interpreter_tuning
 from statemachine.commands.work import AddWork
-from statemachine.program_templates import Template
+from statemachine.settings.templates import Template
 
 #: types that nobody has used, decoded for the first time by four threads at once
 RACE = """

@@ -6,16 +6,16 @@ import msgspec
 import pytest
 
 from ringrift_cluster.protocol import setting_fields
-from statemachine import setting_texts
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
-from statemachine.program_templates import Template
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.templates import Template
 
 STAGE = Stage("train", params={"rate": "0.001"})
 CONFIG = GameConfig(STAGE, Selfplay(STAGE), Training(STAGE), Gate(STAGE), steps=(Step("export", STAGE),))
 
 
 def plain():
-    return msgspec.json.decode(setting_texts.encode_all_fields(CONFIG))
+    return msgspec.json.decode(settings_codec.encode_all_fields(CONFIG))
 
 
 @pytest.mark.parametrize(

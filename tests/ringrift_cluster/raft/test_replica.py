@@ -16,7 +16,7 @@ from ringrift_cluster.raft.recovery import read_offline
 from ringrift_cluster.raft.snapshots import load
 from ringrift_cluster.raft.verify import verify
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from statemachine.cluster import SUPPORTED_FEATURE_LEVEL
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import Signed, encode_command
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.scheduler.critical_path import NEXT_STEP_MS, Awaited, awaited
 from ringrift_cluster.scheduler.placement import place_work
-from statemachine import queries, setting_texts
+from statemachine import queries
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import ReportJob
 from statemachine.commands.peers import RecordHeartbeats
@@ -17,6 +17,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Controller
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, Input
 from tests.support.fleet import Fleet
 
@@ -28,7 +29,7 @@ def one_config(peers: int = 1, slots: int = 1) -> Fleet:
     fleet = Fleet(peers=peers, slots=slots)
     for key, config in fleet.state.configs().items():
         if key != KEY:
-            fleet.apply(ChangeSetting(f"config/{key}", setting_texts.encode(replace(config, enabled=False))))
+            fleet.apply(ChangeSetting(f"config/{key}", settings_codec.encode(replace(config, enabled=False))))
     return fleet
 
 
@@ -84,7 +85,7 @@ def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> No
     config = fleet.state.configs()[KEY]
     stages = {"selfplay": config.selfplay, "training": config.training, "gate": config.gate}
     alike = {name: replace(one, stage=replace(one.stage, priority=50)) for name, one in stages.items()}
-    fleet.apply(ChangeSetting(f"config/{KEY}", setting_texts.encode(replace(config, **alike))))
+    fleet.apply(ChangeSetting(f"config/{KEY}", settings_codec.encode(replace(config, **alike))))
     started = []
     for _ in range(3):  # the second one is a champion to watch and to rate
         until_trained(fleet)
@@ -99,7 +100,7 @@ def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> No
 
 def test_a_step_that_never_comes_holds_others_up_for_a_moment_only() -> None:
     fleet = one_config()
-    fleet.apply(ChangeSetting("controller/validation", setting_texts.encode(Controller(enabled=False))))
+    fleet.apply(ChangeSetting("controller/validation", settings_codec.encode(Controller(enabled=False))))
     until_trained(fleet)
     assert place_work(fleet.state) == []
     fleet.apply(step_ms=NEXT_STEP_MS)

@@ -8,7 +8,7 @@ from ringrift_cluster.scheduler.curriculum import LearningProgress, curriculum_t
 from ringrift_cluster.scheduler.fair_share import Balance, Claims, Priority, Running, parts, priorities
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import CompleteJob, ReportJob
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Tally
 from tests.support.fleet import Fleet
 from tests.support.state_machine import CONFIG, Cluster, bound, completed, given, item, node, setting, started

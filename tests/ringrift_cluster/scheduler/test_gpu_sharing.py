@@ -7,8 +7,8 @@ import pytest
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.scheduler.gpu_sharing import FORGET_MS, gpu_speeds, most_jobs, target_jobs
 from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.feature_levels import as_known_at
 from statemachine.schema.figures import Speed, speed_key
-from statemachine.setting_levels import as_known_at
 from statemachine.types import Needs
 from tests.support.state_machine import Cluster, given, node, setting
 

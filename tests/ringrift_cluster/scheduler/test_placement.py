@@ -12,9 +12,9 @@ from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, VouchForPeer
 from statemachine.commands.work import AddWork, PlaceWork
-from statemachine.eligibility import placement_obstacle
 from statemachine.schema.peers import Peer
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
+from statemachine.work.eligibility import placement_obstacle
 from tests.support.fleet import Fleet
 
 GIB = 1 << 30

@@ -6,13 +6,13 @@ import pytest
 
 from ringrift_cluster.scheduler.placement import place_work
 from ringrift_cluster.scheduler.preemption import preempt_selfplay
-from statemachine import setting_texts
 from statemachine import settings as st
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob, StopJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
 from statemachine.commands.work import AddWork, ClaimWork, PlaceWork
 from statemachine.schema.jobs import Actual
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, Gpu, Needs, PeerFacts
 from tests.support.fleet import Fleet
 
@@ -26,7 +26,7 @@ def fleet() -> Fleet:
     """One peer with two GPUs: two selfplay jobs on the stronger one, one on the other."""
     fleet = Fleet(peers=0)
     timing = st.Timing(yield_after_ms=20_000, suspect_after_ms=10**9, dead_after_ms=2 * 10**9)
-    fleet.apply(ChangeSetting("timing", setting_texts.encode(timing)))
+    fleet.apply(ChangeSetting("timing", settings_codec.encode(timing)))
     gpus = (Gpu("GPU-0", "H100", 80 * GIB), Gpu("GPU-1", "RTX 3060", 12 * GIB))
     facts = PeerFacts(cpu_slots=2, gpus=gpus, ram_bytes=64 * GIB)
     fleet.apply(JoinPeer("a", 1, "boot", "follower", "http://a", facts))
@@ -98,7 +98,7 @@ def test_a_training_waits_for_the_strongest_gpu_which_gets_no_new_selfplay(fleet
 
 def test_a_training_for_which_nothing_is_ever_stopped_takes_any_free_gpu_at_once(fleet: Fleet) -> None:
     timing = st.Timing(yield_after_ms=0, suspect_after_ms=10**9, dead_after_ms=2 * 10**9)
-    fleet.apply(ChangeSetting("timing", setting_texts.encode(timing)))
+    fleet.apply(ChangeSetting("timing", settings_codec.encode(timing)))
     training(fleet)
     job = fleet.state.jobs["s2.1"]
     fleet.apply(CompleteJob(job.job, job.fence, {"games": 3}))
@@ -157,7 +157,7 @@ def test_nothing_stops_for_another_kind_of_work_nor_without_the_setting(fleet: F
     wait(fleet)
     assert stopped(fleet)
     timing = st.Timing(yield_after_ms=0, suspect_after_ms=10**9, dead_after_ms=2 * 10**9)
-    fleet.apply(ChangeSetting("timing", setting_texts.encode(timing)))
+    fleet.apply(ChangeSetting("timing", settings_codec.encode(timing)))
     assert stopped(fleet) == []
 
 

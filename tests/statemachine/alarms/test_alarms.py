@@ -9,9 +9,9 @@ from statemachine.alarms.current import alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel, RollbackModel
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
-from statemachine.matches.gauntlets import watch_of
+from statemachine.evaluation.gauntlets import watch_of
 from statemachine.query_results import Alarm
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

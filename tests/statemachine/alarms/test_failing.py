@@ -5,7 +5,7 @@ from __future__ import annotations
 from statemachine.alarms.current import alarms
 from statemachine.alarms.failing import IN_A_ROW, LONGEST_PAUSE_MS, PAUSE_MS, failing_selfplay
 from statemachine.commands.work import RetryWork
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

@@ -19,7 +19,7 @@ from executors.agent.runner.restart_policy import (
     restart_delay_s,
 )
 from executors.process.shim_client import ExitRecord
-from statemachine.program_templates import Restart
+from statemachine.settings.templates import Restart
 
 POLICY = Restart(attempts=3, on=("infrastructure", "cuda", "user"), delay_ms=1_000, cap_ms=3_000, jitter_percent=50)
 

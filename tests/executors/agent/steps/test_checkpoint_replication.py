@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from executors.agent.steps import checkpoint_replication
 from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
-from statemachine import checkpoints
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.work import WorkStatus
 from statemachine.types import PeerFacts
+from statemachine.work import checkpoints
 from tests.executors.agent.steps.test_checkpoints import ready, two_nodes
 from tests.executors.agents import OPTIONS, WAIT, Node, node
 from tests.executors.memory import QUICK, MemoryCluster, eventually

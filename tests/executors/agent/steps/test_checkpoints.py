@@ -15,7 +15,6 @@ import pytest
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.job_dir import Checkpoint
 from executors.storage.store import BlobStore
-from statemachine import setting_texts
 from statemachine.commands import decode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import SaveCheckpoint, StopJob
@@ -23,6 +22,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.replica import Proposed
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
+from statemachine.settings import codec as settings_codec
 from tests.executors.agents import Node, node, program, run
 from tests.executors.memory import QUICK, MemoryCluster, eventually
 
@@ -124,7 +124,7 @@ async def two_nodes(tmp_path: Path, test: Callable[[MemoryCluster, Node, Node], 
 
 
 def ready(cluster: MemoryCluster) -> bool:
-    cluster.apply(ChangeSetting("timing", setting_texts.encode(QUICK)))  # moves the clock
+    cluster.apply(ChangeSetting("timing", settings_codec.encode(QUICK)))  # moves the clock
     return cluster.work("w").ready_at_ms <= cluster.state.now_ms
 
 
@@ -196,7 +196,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"found": open("checkpoint
         await eventually(lambda: one.cluster.state.jobs[first.job].actual is Actual.FAILED)
 
         def ready() -> bool:
-            one.cluster.apply(ChangeSetting("timing", setting_texts.encode(QUICK)))  # moves the clock
+            one.cluster.apply(ChangeSetting("timing", settings_codec.encode(QUICK)))  # moves the clock
             return one.cluster.work("w").ready_at_ms <= one.cluster.state.now_ms
 
         await eventually(ready)

@@ -5,9 +5,9 @@ from pathlib import Path
 
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.peers import JoinPeer
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Template
 from statemachine.types import Input, PeerFacts
 from tests.executors.agents import GAMES, node, program, run
 from tests.executors.holders import Holder

@@ -18,9 +18,9 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, RestartJob, StopJob
 from statemachine.commands.peers import DrainGpu, DrainPeer
 from statemachine.commands.work import CancelWork
-from statemachine.program_templates import Restart
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Restart
 from statemachine.types import Needs
 from tests.executors.agents import OPTIONS, WAIT, Node, node, program
 from tests.executors.machine.test_gpus import ScriptedGpus

@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.calibration import LEAST_GAMES
-from statemachine import setting_texts
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import CompleteJob
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.jobs import Job
+from statemachine.settings import codec as settings_codec
 from statemachine.types import MatchResult, Tally
 from tests.support.fleet import Fleet
 
@@ -28,10 +28,10 @@ class OneSided(Fleet):
         for name in self.state.configs():
             if name != CONFIG:
                 config = replace(self.state.configs()[name], enabled=False)
-                self.apply(ChangeSetting(f"config/{name}", setting_texts.encode(config)))
+                self.apply(ChangeSetting(f"config/{name}", settings_codec.encode(config)))
         name = self.state.configs()[CONFIG].gate.stage.template
         template = replace(self.state.template(name), seats_a=seats_a)
-        self.apply(ChangeSetting(f"template/{name}", setting_texts.encode(template)))
+        self.apply(ChangeSetting(f"template/{name}", settings_codec.encode(template)))
 
     def _match(self, job: Job) -> CompleteJob:
         params = self.state.work[job.work].spec.params

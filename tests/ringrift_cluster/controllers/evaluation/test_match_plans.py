@@ -15,7 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.plans import EndPlan, RecordMeeting, StartPlan
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.matches.progress import read, results_of
+from statemachine.evaluation.progress import read, results_of
 from statemachine.types import Evidence, Format, MatchResult
 from tests.support.state_machine import (
     CONFIG,

@@ -16,7 +16,7 @@ from ringrift_cluster.monitoring.alarms import all_alarms
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel
-from statemachine.matches import elo
+from statemachine.evaluation import elo
 from statemachine.types import Evidence
 from tests.bench.aged_state import aged_state
 from tests.support.memory_replica import MemoryReplica

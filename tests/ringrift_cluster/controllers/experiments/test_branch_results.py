@@ -19,12 +19,12 @@ from ringrift_cluster.controllers.experiments.branch_results import (
     what_next,
 )
 from statemachine.commands.branches import BranchSpec
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.matches.tallies import ConfigResults
 from statemachine.schema.branches import Branch, BranchStatus, TakenOver
 from statemachine.schema.figures import Spent
 from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of, participant
 

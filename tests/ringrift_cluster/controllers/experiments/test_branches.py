@@ -11,15 +11,16 @@ from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
 from ringrift_cluster.controllers.experiments.branches import trouble
 from ringrift_cluster.controllers.work_items import next_name
 from ringrift_cluster.diagnostics.pipeline import idle_stage
-from statemachine import queries, spending
+from statemachine import queries
+from statemachine.accounting import spending
 from statemachine.alarms.failing import failing_selfplay
 from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import CancelWork
-from statemachine.models import model_of
+from statemachine.models.registry import model_of
 from statemachine.schema.branches import BranchStatus
-from tests.statemachine import test_branches as branch_tests
-from tests.statemachine import test_populations as populations
+from tests.statemachine.experiments import test_branches as branch_tests
+from tests.statemachine.experiments import test_populations as populations
 from tests.support.fleet import Fleet
 from tests.support.state_machine import CONFIG, claimed, failed, item, setting
 

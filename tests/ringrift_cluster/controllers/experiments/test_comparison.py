@@ -21,9 +21,9 @@ from ringrift_cluster.controllers.experiments.comparison import (
     t_quantile,
     value_at,
 )
-from statemachine.matches.elo import expected_score, rankings
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
+from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
 #: the standard error of a rating after 600 games

@@ -14,7 +14,7 @@ from statemachine.commands.artifacts import AddHolder, DropHolder
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.searches import StartSearch
 from statemachine.errors import Done
-from statemachine.heuristics import plan_of, player
+from statemachine.experiments.heuristics import plan_of, player
 from statemachine.schema.jobs import Job
 from statemachine.types import Output
 from tests.support import fleet

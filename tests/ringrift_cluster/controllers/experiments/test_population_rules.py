@@ -19,9 +19,9 @@ from ringrift_cluster.controllers.experiments.population_rules import (
     varied_setting,
     vary,
 )
-from statemachine.matches.elo import expected_score, rankings
-from statemachine.matches.tallies import ConfigResults
+from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
+from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
 ENDS = st.floats(1e-12, 1e12) | st.integers(1, 10**9)

@@ -16,10 +16,10 @@ from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.branches import EndBranch, TakeBackBranch, TakeOverBranch
 from statemachine.commands.plans import EndPlan
 from statemachine.commands.populations import ROUNDS, EndRound
-from statemachine.matches.progress import results_of
-from statemachine.matches.tallies import games_of
+from statemachine.evaluation.progress import results_of
 from statemachine.schema.branches import BranchStatus
-from tests.statemachine import test_populations as rules
+from statemachine.tallies import games_of
+from tests.statemachine.experiments import test_populations as rules
 from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
 from tests.support.state_machine import bound, digest_of, item, started
 

@@ -22,9 +22,9 @@ from statemachine.commands.jobs import CompleteJob, FailJob
 from statemachine.commands.searches import StartSearch, TellCandidate
 from statemachine.commands.work import AddWork, CancelWork
 from statemachine.errors import Done
+from statemachine.experiments.searches import FAILED, evaluation_name
 from statemachine.schema.jobs import Job
 from statemachine.schema.searches import Search
-from statemachine.searches import FAILED, evaluation_name
 from statemachine.types import Dimension
 from tests.support import fleet
 from tests.support.state_machine import setting, template

@@ -16,10 +16,10 @@ from numpy.typing import NDArray
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.controllers.evaluation.pairings import group_games
 from statemachine.commands.gauntlets import StartGauntlet
-from statemachine.game_configs import GameConfig
-from statemachine.matches.elo import expected_score
-from statemachine.matches.sprt import SprtReading, evaluate
+from statemachine.evaluation.elo import expected_score
+from statemachine.evaluation.sprt import SprtReading, evaluate
 from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
+from statemachine.settings.game_configs import GameConfig
 from statemachine.types import Tally
 from tests.support.state_machine import digest_of
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import pytest
 from msgspec.structs import replace
 
-from statemachine import queries, setting_texts
+from statemachine import queries
 from statemachine import settings as st
 from statemachine.commands import Command
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact
@@ -20,7 +20,9 @@ from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.peers import DrainPeer, JoinPeer, RecordHeartbeats, RemovePeer
 from statemachine.commands.work import AddWork, CancelWork, RetryWork
 from statemachine.schema.models import ModelStatus
+from statemachine.settings import codec as settings_codec
 from statemachine.types import Beat, Evidence, Needs, PeerFacts
+from statemachine.work import availability
 from tests.support.fleet import Fleet
 
 NODES = ("node-0", "node-1", "node-2")
@@ -39,7 +41,7 @@ class Mess:
         kept = st.Retention(
             work_ms=200_000, dead_peer_ms=400_000, former_models=self.rng.choice((1, 3)), rejected_models=0
         )
-        self.fleet.apply(ChangeSetting("retention", setting_texts.encode(kept)))
+        self.fleet.apply(ChangeSetting("retention", settings_codec.encode(kept)))
 
     def some(self, names: Iterable[str]) -> str:
         return self.rng.choice(sorted(names))
@@ -117,17 +119,17 @@ class Mess:
 
     def enable(self, config: str, enabled: bool) -> None:
         known = self.fleet.state.configs()[config]
-        self.fleet.apply(ChangeSetting(f"config/{config}", setting_texts.encode(replace(known, enabled=enabled))))
+        self.fleet.apply(ChangeSetting(f"config/{config}", settings_codec.encode(replace(known, enabled=enabled))))
 
     def mend_champions(self) -> None:
         """What an operator does on the alarm: go back to a former champion, or else bring the file."""
         state = self.fleet.state
         for config, lost in list(state.index.champions.items()):
-            if not queries.unserved(state, lost):
+            if not availability.unserved(state, lost):
                 continue
             shelf = [state.models[digest] for _, digest in state.index.models[config]]
             former = [m.digest for m in shelf if m.status is ModelStatus.FORMER and m.digest in state.artifacts]
-            back = [digest for digest in former if not queries.unserved(state, digest)]
+            back = [digest for digest in former if not availability.unserved(state, digest)]
             self.fleet.apply(
                 RollbackModel(config, back[-1], lost, "it is lost") if back else AddHolder(lost, self.some(self.alive))
             )

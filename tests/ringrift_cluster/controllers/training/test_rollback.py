@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from statemachine import queries, setting_texts
+from statemachine import queries
 from statemachine.alarms.current import alarms
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.models import RollbackModel
 from statemachine.schema.cluster import Event
 from statemachine.schema.models import ModelStatus
+from statemachine.settings import codec as settings_codec
 from tests.support.fleet import Fleet
 
 KEY = "connect4_2p"
@@ -73,7 +74,7 @@ def test_nobody_is_watched_where_the_budget_is_nought() -> None:
     fleet = Fleet()
     for key, config in fleet.state.configs().items():
         off = replace(config, gate=replace(config.gate, watch_games=0))
-        fleet.apply(ChangeSetting(f"config/{key}", setting_texts.encode(off)))
+        fleet.apply(ChangeSetting(f"config/{key}", settings_codec.encode(off)))
     while min((t.promotions for t in fleet.state.totals.values()), default=0) < 2:
         fleet.turn()
     assert watches(fleet) == []

@@ -16,9 +16,9 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RollbackModel
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
-from statemachine.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from statemachine.matches.elo import target_reached
+from statemachine.evaluation.elo import target_reached
 from statemachine.schema.models import ModelStatus
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
 from tests.support.state_machine import (
     CONFIG,

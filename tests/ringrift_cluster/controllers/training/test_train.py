@@ -17,9 +17,9 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.models import PromoteModel, RefuseModel, RollbackModel
 from statemachine.commands.work import AddWork, AddWork2, CancelWork
-from statemachine.game_configs import Stage, Step, Training
 from statemachine.schema.artifacts import STORE
 from statemachine.schema.figures import Totals
+from statemachine.settings.game_configs import Stage, Step, Training
 from statemachine.types import Evidence
 from tests.support.state_machine import (
     CONFIG,

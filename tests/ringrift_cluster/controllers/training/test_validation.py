@@ -11,15 +11,16 @@ from ringrift_cluster.api.routes.pipeline import pipeline
 from ringrift_cluster.controllers.training.validation import validate_models
 from ringrift_cluster.controllers.work_items import STRANDED
 from ringrift_cluster.diagnostics.why import Reasons
-from statemachine import queries, setting_texts
+from statemachine import queries
 from statemachine.alarms.current import alarms
 from statemachine.commands.artifacts import DropHolder, RegisterArtifact
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import FailJob, ReportJob
 from statemachine.commands.work import AddWork, CancelWork
-from statemachine.program_templates import Template
 from statemachine.schema.jobs import Job
 from statemachine.schema.models import Model, ModelStatus
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.templates import Template
 from tests.support.fleet import Fleet
 from tests.support.state_machine import digest_of
 
@@ -73,7 +74,7 @@ def test_a_model_is_not_blamed_for_a_template_with_which_nothing_has_played_yet(
     template = fleet.state.template("evaluation")
     assert template is not None
     broken = Template(argv=(*template.argv, "--bord"))
-    fleet.apply(ChangeSetting("template/evaluation", setting_texts.encode(broken)))
+    fleet.apply(ChangeSetting("template/evaluation", settings_codec.encode(broken)))
     failed: list[str] = []
     while not failed:
         fleet.decide()
@@ -182,7 +183,7 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
     fleet = Fleet()
     for key, config in fleet.state.configs().items():
         if key != KEY:
-            fleet.apply(ChangeSetting(f"config/{key}", setting_texts.encode(replace(config, enabled=False))))
+            fleet.apply(ChangeSetting(f"config/{key}", settings_codec.encode(replace(config, enabled=False))))
     given = [digest_of("one"), digest_of("two")]
     fleet.apply(*(RegisterArtifact(digest, 50_000, "model", KEY, "node-0") for digest in given))
     for _ in range(5):
@@ -200,7 +201,7 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
     if mended == "the template":
         template = fleet.state.template("evaluation")
         assert template is not None
-        fleet.apply(ChangeSetting("template/evaluation", setting_texts.encode(replace(template, argv=("sound",)))))
+        fleet.apply(ChangeSetting("template/evaluation", settings_codec.encode(replace(template, argv=("sound",)))))
         if "initial" in failing:
             turns(fleet, lambda: queries.champion(fleet.state, KEY) == given[0], most=20)
     else:

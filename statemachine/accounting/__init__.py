@@ -1,0 +1,1 @@
+"""Throughput, machine usage and cost."""

@@ -1,0 +1,1 @@
+"""The artifact registry and the replication plan."""

@@ -1,0 +1,71 @@
+"""Removal of files by an operator, such as a games file that the training program cannot read."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Set
+
+from msgspec.structs import replace
+
+from statemachine.accounting import usage
+from statemachine.artifacts import registry as artifact_registry
+from statemachine.commands.artifacts import RemoveArtifacts
+from statemachine.commands.work import CancelWork
+from statemachine.errors import Code, Refused
+from statemachine.schema.artifacts import Artifact
+from statemachine.schema.work import OPEN_WORK, Work
+from statemachine.state import State, Txn
+from statemachine.work import checkpoints
+from statemachine.work import queue as work_queue
+
+
+def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
+    """Remove all of the files or none, and cancel the trainings that read them."""
+    state = txn.state
+    rows = [txn.artifacts.require(digest) for digest in dict.fromkeys(cmd.digests)]
+    affected = list(_trainings_that_read(state, set(cmd.digests)))
+    released = Counter(digest for item in affected for digest in item.reads)
+    playing = artifact_registry.models_in_plans(state)
+    for row in rows:
+        if checkpoints.is_managed(state, row):
+            raise Refused(Code.CONFLICT, f"artifact {row.digest} is a checkpoint; it is deleted with its work item")
+        if row.digest in playing:
+            raise Refused(Code.CONFLICT, f"artifact {row.digest} plays in a running tournament; cancel that first")
+        # The index still counts the items that are cancelled below.
+        artifact_registry.refuse_needed(txn, row, readers=state.index.readers.get(row.digest, 0) - released[row.digest])
+        txn.artifacts.delete(row.digest)
+        txn.emit("ArtifactForgotten", row.digest, reason=cmd.reason)
+        _uncount_import(txn, row)
+    for item in affected:
+        work_queue.cancel(txn, CancelWork(item.work, "a file that this training reads was removed"))
+    return {"removed": [row.digest for row in rows], "cancelled": [item.work for item in affected]}
+
+
+def training_chain(state: State, training: Work) -> list[Work]:
+    """Return a training and the steps that prepare its data, last step first."""
+    chain = [training]
+    for item in chain:
+        steps = (name for name in item.spec.depends_on if name.startswith(f"{training.work}-"))
+        chain += [state.work[name] for name in steps if name in state.work and state.work[name] not in chain]
+    return chain
+
+
+def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
+    """Yield the open items of the loop's trainings that read one of the files, directly or through a step."""
+    for key in state.configs():
+        training = state.work.get(state.index.unique.get(f"training/{key}", ""))
+        chain = training_chain(state, training) if training is not None else []
+        if any(not digests.isdisjoint(item.reads) for item in chain):
+            yield from (item for item in chain if item.status in OPEN_WORK)
+
+
+def _uncount_import(txn: Txn, row: Artifact) -> None:
+    """Subtract imported games from the total, so that a wrong count no longer widens the window.
+
+    The total of a branch stays as it is, because the other members of its population have counted it too.
+    """
+    imported = row.counts.get("games", 0) if row.kind == "games" and not row.job else 0
+    if imported and row.config not in txn.branches.rows:
+        totals = usage.totals_of(txn, row.config)
+        games = max(totals.games - imported, 0)
+        txn.totals.put(row.config, replace(totals, games=games, games_at_training=min(totals.games_at_training, games)))

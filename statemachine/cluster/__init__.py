@@ -1,0 +1,1 @@
+"""Cluster-wide state: the clock, pausing, voters, the feature level and tokens."""

@@ -1,0 +1,183 @@
+"""Transitions of the cluster itself: clock, settings, pause, voters, feature level, remembered requests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from statemachine.commands import Command, Once, effect_of, kind_of
+from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel, RecordAct
+from statemachine.errors import Code, Done, Refused
+from statemachine.schema.cluster import VOTERS_KEY, Cluster, Request, Setting, Voters
+from statemachine.schema.peers import Peer, PeerStatus
+from statemachine.settings import codec as settings_codec
+from statemachine.state import State, Txn
+
+#: The newest feature level that this release can apply.
+SUPPORTED_FEATURE_LEVEL = 4
+#: The cluster clock never moves further than this in one entry.
+MAX_STEP_MS = 2_000
+#: Nodes that one sentence names.
+MAX_NAMED = 10
+#: The event that says which token a command came with.
+OPERATOR_ACTED = "OperatorActed"
+
+_results = msgspec.msgpack.Decoder(Done)
+
+
+def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
+    """Emit the event for a command of an operator; the first field of a command names its target."""
+    target = str(getattr(cmd, cmd.__struct_fields__[0]))
+    txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
+
+
+def record_act(txn: Txn, cmd: RecordAct) -> bool:
+    txn.emit(OPERATOR_ACTED, cmd.by, act=cmd.act, target=cmd.target)
+    return True
+
+
+def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
+    """Move the clock by what a leader's stamp adds to that leader's last one.
+
+    A stamp of an older term adds nothing; the first of a term adds nothing (the clock stood still while there
+    was no leader); one step is at most `MAX_STEP_MS`.
+    """
+    if term < cluster.clock_term:
+        return cluster
+    if term > cluster.clock_term:
+        return replace(cluster, clock_term=term, clock_elapsed_ms=elapsed_ms)
+    step = elapsed_ms - cluster.clock_elapsed_ms
+    if step <= 0:
+        return cluster
+    return replace(cluster, clock_ms=cluster.clock_ms + min(step, MAX_STEP_MS), clock_elapsed_ms=elapsed_ms)
+
+
+def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
+    removes = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
+    try:
+        value = "" if removes else settings_codec.canonical(cmd.name, cmd.value, txn.cluster.feature_level)
+    except ValueError as error:
+        raise Refused(Code.INVALID, str(error)) from None
+    if cmd.name.removeprefix("config/") in txn.branches.rows:
+        raise Refused(Code.CONFLICT, f"{cmd.name!r} would hide a branch of that name; choose another one")
+    old = txn.settings.get(cmd.name)
+    version = old.version if old else 0
+    if cmd.expected_version not in (-1, version):
+        raise Refused(
+            Code.CONFLICT,
+            f"setting {cmd.name!r} is at version {version}, not {cmd.expected_version}; read it again",
+        )
+    if removes:
+        if old is not None:
+            txn.settings.delete(cmd.name)
+            txn.emit("SettingRemoved", cmd.name, by=cmd.by)
+        return {"version": 0}
+    if old is not None and old.value == value:
+        return {"version": version}
+    txn.settings.put(cmd.name, Setting(cmd.name, value, version + 1, cmd.by, txn.now_ms))
+    fields = _changed_fields(old.value, value) if old is not None and txn.cluster.feature_level >= 3 else ""
+    txn.emit("SettingChanged", cmd.name, version=str(version + 1), by=cmd.by, fields=fields)
+    return {"version": version + 1}
+
+
+def _changed_fields(old: str, new: str) -> str:
+    before, after = msgspec.json.decode(old), msgspec.json.decode(new)
+    return ",".join(sorted(name for name in before.keys() | after.keys() if before.get(name) != after.get(name)))
+
+
+def unknown_setting(commands: Iterable[Command]) -> str:
+    """Why this release cannot read a change of settings among these commands; empty when it can."""
+    for effect in map(effect_of, commands):
+        if isinstance(effect, ChangeSetting) and (effect.value or not settings_codec.is_removable(effect.name)):
+            try:
+                settings_codec.decode(effect.name, effect.value)
+            except ValueError as error:
+                return str(error)
+    return ""
+
+
+def pause(txn: Txn, cmd: PauseCluster) -> bool:
+    cluster = txn.cluster
+    if cluster.paused != cmd.paused:
+        txn.cluster = replace(cluster, paused=cmd.paused, pause_reason=cmd.reason if cmd.paused else "")
+        txn.emit("ClusterPaused" if cmd.paused else "ClusterResumed", "cluster", reason=cmd.reason)
+    return cmd.paused
+
+
+def configure_voters(txn: Txn, cmd: ConfigureVoters) -> int:
+    before = {v.node: v for v in txn.state.voters.voters}
+    after = {v.node: v for v in cmd.voters}
+    for node in sorted(before.keys() | after.keys()):
+        old, new = before.get(node), after.get(node)
+        if new is None:
+            txn.emit("VoterRemoved", node)
+        elif old is None or old.log_id not in ("", new.log_id):
+            txn.emit("VoterAdded", node, raft=new.raft, log=new.log_id)
+    txn.voters.put(VOTERS_KEY, Voters(txn.index, cmd.request, cmd.voters))
+    return txn.index
+
+
+def nodes_below_level(state: State, level: int) -> list[Peer]:
+    """Nodes whose release does not support a feature level, without the dead ones that do not vote."""
+    voters = {v.node for v in state.voters.voters}
+    return [
+        row
+        for peer, row in state.peers.items()
+        if row.facts.feature_level < level and (row.status is not PeerStatus.DEAD or peer in voters)
+    ]
+
+
+def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
+    cluster = txn.cluster
+    if cmd.level < cluster.feature_level:
+        raise Refused(
+            Code.ILLEGAL_TRANSITION,
+            f"the feature level is {cluster.feature_level} and never goes down to {cmd.level}",
+        )
+    behind = nodes_below_level(txn.state, cmd.level)
+    if behind:
+        named = ", ".join(
+            f"{row.peer!r} (release {row.facts.release or 'unknown'}, level {row.facts.feature_level})"
+            for row in behind[:MAX_NAMED]
+        )
+        more = f" and {len(behind) - MAX_NAMED} more" if len(behind) > MAX_NAMED else ""
+        raise Refused(
+            Code.CONFLICT, f"feature level {cmd.level} is not supported by {named}{more}; upgrade or remove them first"
+        )
+    if cmd.level != cluster.feature_level:
+        txn.cluster = replace(cluster, feature_level=cmd.level)
+        txn.emit("FeatureLevelRaised", "cluster", level=str(cmd.level))
+    return cmd.level
+
+
+def remembered_result(txn: Txn, cmd: Once) -> Done | None:
+    """The result that an earlier command left under this request id, or None."""
+    row = txn.requests.get(cmd.request)
+    if row is None:
+        return None
+    if row.kind != kind_of(cmd.command):
+        raise Refused(Code.CONFLICT, f"request {cmd.request!r} was a {row.kind}; choose another id")
+    return _results.decode(row.result)
+
+
+def refuse_expired(txn: Txn, cmd: Once) -> None:
+    if cmd.expires_at_ms <= txn.now_ms:
+        raise Refused(
+            Code.EXPIRED,
+            f"request {cmd.request!r} expired at {cmd.expires_at_ms} ms of the cluster clock, which is {txn.now_ms}; "
+            "look whether it took effect, then send it under a new id",
+        )
+    if len(txn.requests) >= txn.state.limits.requests:
+        raise Refused(Code.LIMIT, f"{txn.state.limits.requests} request ids are remembered; try again later")
+
+
+def remember_result(txn: Txn, cmd: Once, result: Done) -> None:
+    row = Request(cmd.request, cmd.expires_at_ms, msgspec.msgpack.encode(result), kind_of(cmd.command))
+    txn.requests.put(cmd.request, row)
+
+
+def forget_request(txn: Txn, row: Request) -> None:
+    txn.requests.delete(row.request)

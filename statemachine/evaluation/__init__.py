@@ -1,0 +1,1 @@
+"""Matches, gating matches (gauntlets), tournaments, A/B tests, SPRT and Elo."""

@@ -1,0 +1,57 @@
+"""What a plan of matches has come to, and which matches are next: functions of its row and the counted matches."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from msgspec.structs import replace
+
+from statemachine.evaluation import brackets, rounds
+from statemachine.evaluation.abtests import judge, sample_of_test
+from statemachine.evaluation.meetings import Meeting, PlanReading, Record, Results
+from statemachine.evaluation.plans import TESTS
+from statemachine.schema.plans import Plan
+from statemachine.state import State
+from statemachine.types import Format
+
+#: the only match of a test
+TEST = "test"
+
+_READ: Mapping[Format, Callable[[Record], PlanReading]] = {
+    Format.ROUND_ROBIN: rounds.read_round_robin,
+    Format.SINGLE_ELIMINATION: brackets.read_single_elimination,
+    Format.DOUBLE_ELIMINATION: brackets.read_double_elimination,
+    Format.SWISS: rounds.read_swiss,
+}
+
+
+def results_of(state: State, plan: str) -> Results:
+    """The sums of a plan's counted matches."""
+    return state.index.meetings.get(plan, {})
+
+
+def read(plan: Plan, results: Results) -> PlanReading:
+    """The matches of a plan, its table, and whether it is over."""
+    record = Record(plan, results)
+    if plan.spec.format in TESTS:
+        return _read_test(record)
+    return _READ[plan.spec.format](record)
+
+
+def next_meetings(plan: Plan, results: Results) -> list[Meeting]:
+    """The matches that are to be played now; nobody is in two of them."""
+    if plan.spec.format is Format.ROUND_ROBIN:
+        return [*rounds.due(Record(plan, results))]
+    return [meeting for meeting in read(plan, results).meetings if meeting.missing]
+
+
+def _read_test(record: Record) -> PlanReading:
+    a, b = record.spec.players
+    meeting = record.meeting(TEST, 1, a, b)
+    if meeting.note:
+        # One of them could not play.
+        return PlanReading((meeting,), record.table((meeting,)), over=True, winner=meeting.winner)
+    verdict = judge(record, sample_of_test(record, TEST), meeting.games)
+    missing = 0 if verdict.over else meeting.missing
+    meeting = replace(meeting, over=verdict.over, winner=verdict.winner, missing=missing, note=verdict.text)
+    return PlanReading((meeting,), record.table((meeting,)), verdict.over, verdict.winner)

@@ -1,0 +1,1 @@
+"""Experiment branches, populations, parameter searches and heuristic weights."""

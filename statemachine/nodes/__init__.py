@@ -1,0 +1,1 @@
+"""Node membership, heartbeats and rented nodes."""

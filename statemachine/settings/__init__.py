@@ -1,0 +1,33 @@
+"""The types of cluster settings, and their encoding. The names of `cluster` are part of the client's interface."""
+
+from statemachine.settings.cluster import (
+    Artifacts,
+    Autoscaling,
+    Controller,
+    Host,
+    Limits,
+    Machine,
+    Rental,
+    Rentals,
+    Rented,
+    Retention,
+    Schedule,
+    Span,
+    Timing,
+)
+
+__all__ = [
+    "Artifacts",
+    "Autoscaling",
+    "Controller",
+    "Host",
+    "Limits",
+    "Machine",
+    "Rental",
+    "Rentals",
+    "Rented",
+    "Retention",
+    "Schedule",
+    "Span",
+    "Timing",
+]

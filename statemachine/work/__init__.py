@@ -1,0 +1,1 @@
+"""The work queue: admission, eligibility, checkpoints and the code version of a job."""

@@ -1,0 +1,80 @@
+"""What machine time costs: prices, and the part of a machine that a job has."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine import settings as st
+from statemachine.accounting import costs
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import RemovePeer
+from statemachine.schema.models import Cost
+from statemachine.types import Needs
+from tests.support.state_machine import bound, completed, given, item, node, setting, started
+
+HOUR = 3_600_000
+
+
+def machine(name="a", **fields):
+    return setting(f"machine/{name}", st.Machine(**fields))
+
+
+def an_hour_on(facts, needs, gpus=(), *steps):
+    cluster = given(RaiseFeatureLevel(3), node("a", **facts), *steps, item("w", needs=needs), bound("w", "a", gpus))
+    cluster.do(started("w"))
+    cluster.after(HOUR, beating=("a",)).do(completed("w"))
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("facts", "needs", "gpus", "cents"),
+    [
+        ({"slots": 4}, Needs(cpu_slots=1), (), 25),
+        ({"slots": 4}, Needs(cpu_slots=4), (), 100),
+        ({"gpus": 4}, Needs(gpus=1), ("gpu0",), 25),
+        ({"gpus": 2}, Needs(gpus=2), ("gpu0", "gpu1"), 100),
+        ({"gpus": 2}, Needs(cpu_slots=4), (), 0),
+    ],
+)
+def test_a_job_costs_its_part_of_the_machine(facts, needs, gpus, cents):
+    cluster = an_hour_on(facts, needs, gpus, machine(cents=100))
+    found = costs.of_job(cluster.state, cluster.job("w"))
+    assert (found.cent_ms, found.unpriced_ms) == (cents * HOUR, 0)
+    assert found.machine_ms == HOUR * max(len(gpus), 1)
+
+
+@pytest.mark.parametrize(
+    ("steps", "cents"),
+    [
+        ((), None),
+        ((machine(),), None),
+        ((machine(cents=0),), 0),
+        ((machine(cents=7),), 7),
+        ((machine(cents=7, rented=st.Rented("l4", cents=9)),), 9),
+        ((machine(cents=7), setting("rentals", st.Rentals({"a": st.Rental("l4", 12, 0)}))), 12),
+    ],
+    ids=["unknown", "not said", "free", "said", "rented", "billed"],
+)
+def test_the_provider_knows_the_price_before_the_setting_does(steps, cents):
+    cluster = an_hour_on({"gpus": 1}, Needs(gpus=1), ("gpu0",), *steps)
+    assert costs.price_of(cluster.state, "a") == cents
+    known = Cost(HOUR, 0, HOUR) if cents is None else Cost(HOUR, cents * HOUR)
+    assert costs.of_job(cluster.state, cluster.job("w")) == known
+
+
+def test_only_the_time_since_a_moment_counts_and_a_lost_job_counts_nothing():
+    cluster = an_hour_on({"slots": 1}, Needs(), (), machine(cents=10))
+    job, end = cluster.job("w"), cluster.now_ms
+    assert costs.of_job(cluster.state, job, end - HOUR // 4) == Cost(HOUR // 4, 10 * HOUR // 4)
+    assert costs.of_job(cluster.state, job, end + 1) == Cost()
+    cluster.do(item("lost"), bound("lost", "a"), started("lost"))
+    cluster.after(HOUR)
+    lost = cluster.state.jobs["lost.1"]
+    assert (lost.actual, costs.of_job(cluster.state, lost)) == ("lost", Cost())
+    cluster.do(RemovePeer("a"))
+    assert costs.of_job(cluster.state, job) == Cost(HOUR, 0, HOUR), "nobody knows how large the machine was"
+
+
+def test_sums_stay_numbers_that_the_log_can_hold():
+    assert costs.total([Cost(1, 2, 3), Cost(4, 5, 6)]) == Cost(5, 7, 9)
+    assert costs.total([Cost(costs.MOST, costs.MOST, 0)] * 3) == Cost(costs.MOST, costs.MOST, 0)

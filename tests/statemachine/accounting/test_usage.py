@@ -1,0 +1,52 @@
+"""Machine time: what each kind of work and config has used."""
+
+from __future__ import annotations
+
+from statemachine import settings as st
+from statemachine.accounting import usage
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.schema.figures import Usage
+from statemachine.types import Needs
+from tests.support.state_machine import CONFIG, bound, completed, failed, given, item, node, setting, started
+
+MINUTE = 60_000
+SHARED = Needs(gpus=1, vram_bytes=2**30)
+
+
+def test_jobs_count_their_time_whether_they_succeed_or_fail():
+    cluster = given(RaiseFeatureLevel(2), node("a"), item("good"), bound("good", "a"), started("good"))
+    cluster.after(2 * MINUTE, beating=("a",)).do(completed("good", 7))
+    cluster.do(item("bad"), bound("bad", "a"), started("bad"))
+    cluster.after(MINUTE, beating=("a",)).do(failed("bad"))
+    (row,) = cluster.state.usage.values()
+    assert (row.work_type, row.config, row.on_gpu, row.games) == ("selfplay", CONFIG, False, 7)
+    assert row.total_ms == 3 * MINUTE
+    assert 2.9 * MINUTE < row.recent_ms < row.total_ms, "the first job has begun to fade"
+
+
+def test_jobs_that_share_a_gpu_share_its_time():
+    cluster = given(RaiseFeatureLevel(2), node("a", gpus=1))
+    for name in ("one", "two"):
+        cluster.do(item(name, needs=SHARED), bound(name, "a", ("gpu0",)), started(name))
+    cluster.after(MINUTE, beating=("a",)).do(completed("two"))
+    (row,) = cluster.state.usage.values()
+    assert (row.on_gpu, row.total_ms) == (True, MINUTE // 2)
+
+
+def test_a_lost_job_counts_nothing():
+    cluster = given(RaiseFeatureLevel(2), node("a"), item("w"), bound("w", "a"), started("w"))
+    cluster.after(400_000)
+    assert cluster.status("w") == "pending"
+    assert not cluster.state.usage
+
+
+def test_what_was_used_counts_half_after_an_hour():
+    row = Usage("selfplay", CONFIG, on_gpu=True, total_ms=0, recent_ms=1_000, games=0, at_ms=0)
+    hours = (0, 0.5, 1, 1.5, 2, 1_000)
+    assert [usage.recent_ms(row, int(h * 3_600_000)) for h in hours] == [1_000, 750, 500, 375, 250, 0]
+
+
+def test_a_kind_of_work_that_the_setting_does_not_name_has_the_default_share():
+    cluster = given(RaiseFeatureLevel(2), setting("schedule", st.Schedule({"export": 5, "default": 2})))
+    assert [cluster.state.schedule.share(kind) for kind in ("export", "selfplay")] == [5, 2]
+    assert st.Schedule({"export": 5}).share("selfplay") == 15

@@ -1,0 +1,161 @@
+"""Which files would be lost with a node, where they are copied, and the alerts about too few copies."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.alarms.current import alarms
+from statemachine.artifacts import last_copies
+from statemachine.artifacts.last_copies import COPY_MS
+from statemachine.artifacts.replication import FALLBACK_FOR, plan_copies
+from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import DrainPeer, LeavePeer
+from statemachine.query_results import Alarm
+from statemachine.schema.peers import PREEMPTED
+from statemachine.settings import Artifacts, Machine, Rental, Rentals, Rented
+from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node, setting
+
+X = digest_of("x")
+STORAGE = ("storage",)
+DRAIN = DrainPeer("w", True)
+
+
+def holding(*steps, kind: str = "model") -> Cluster:
+    """A cluster in which node `w` has a file of 500 bytes."""
+    return given(RaiseFeatureLevel(4), node("w"), RegisterArtifact(X, 500, kind, CONFIG, "w"), *steps)
+
+
+def targets(cluster: Cluster) -> list[str]:
+    return [copy.target for copy in plan_copies(cluster.state).copies]
+
+
+def alert(cluster: Cluster, kind: str) -> Alarm | None:
+    return next((alarm for alarm in alarms(cluster.state) if alarm.kind == kind), None)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_only_undoubted_copies_on_holders_that_remain_protect_a_file(seed):
+    rng = random.Random(seed)
+    cluster = given(
+        RaiseFeatureLevel(4),
+        *(node(name) for name in ("a", "b", "drained", "dead", "ending")),
+        node("preempted", not_ready=f"{PREEMPTED}: soon"),
+        replace(node("ssh"), role="ssh"),
+        DrainPeer("drained", True),
+        LeavePeer("dead", 1),
+        setting("machine/ending", Machine(rented=Rented("small", 5, 1, "idle"))),
+    )
+    holders = [*cluster.state.peers, "store:bucket"]
+    for number in range(10):
+        cluster.do(RegisterArtifact(digest_of(str(number)), 1, "games", CONFIG, rng.choice(holders)))
+    for _ in range(60):
+        digest, holder = digest_of(str(rng.randrange(10))), rng.choice(holders)
+        cluster.do(
+            rng.choice((AddHolder(digest, holder), DropHolder(digest, holder), DoubtHolder(digest, holder, "a")))
+        )
+    for name in cluster.state.peers:
+        protecting = {"a", "b", "store:bucket"} - {name}
+        rows = [row for row in cluster.state.artifacts.values() if name in row.holders]
+        expected = [row.digest for row in rows if not protecting & (set(row.holders) - set(row.doubted))]
+        assert [row.digest for row in last_copies.on_node(cluster.state, name)] == sorted(expected)
+
+
+def test_a_summary_lists_models_first_and_counts_everything():
+    cluster = holding(*(RegisterArtifact(digest_of(str(n)), 1, "games", CONFIG, "w") for n in range(30)))
+    summary = last_copies.summarize(cluster.state, "w", last_copies.on_node(cluster.state, "w"))
+    assert (summary.count, summary.size_bytes, summary.kinds) == (31, 530, {"model": 1, "games": 30})
+    assert (len(summary.files), summary.files[0].digest) == (last_copies.MAX_LISTED, X)
+    assert last_copies.summarize(cluster.state, "w", []) == last_copies.LastCopies()
+
+
+@pytest.mark.parametrize("kind", ["model", "games", "checkpoint", "project"])
+def test_last_copies_of_any_kind_are_copied_without_a_storage_node(kind):
+    cluster = holding(node("other"), setting("artifacts", Artifacts(copies={"default": 0})), kind=kind)
+    assert targets(cluster) == []
+    cluster.do(DRAIN)
+    assert targets(cluster) == ["other"]
+    cluster.do(AddHolder(X, "other"))
+    assert targets(cluster) == []
+
+
+@pytest.mark.parametrize(
+    ("storage", "expected"),
+    [
+        ({}, ["s"]),
+        ({"store_bytes": 499}, ["s", "other"]),
+        ({"disk_bytes": 1_000, "disk_free_bytes": 499}, ["s", "other"]),
+        ({"not_ready": "low disk"}, ["other"]),
+    ],
+)
+def test_another_node_takes_a_last_copy_only_if_the_storage_nodes_are_full(storage, expected):
+    assert targets(holding(node("s", labels=STORAGE, **storage), node("other"), DRAIN)) == expected
+
+
+def test_a_bucket_takes_a_last_copy_in_place_of_a_worker():
+    assert targets(holding(node("other", labels=("store:bucket",)), DRAIN)) == ["store:bucket"]
+
+
+def test_last_copies_come_first_in_the_plan_and_do_not_overfill_a_target():
+    older, second = (RegisterArtifact(digest_of(n), 500, "games", CONFIG, n) for n in ("a", "w"))
+    cluster = given(node("w"), node("a", store_bytes=1_100), node("b"), older, second)
+    cluster.do(RegisterArtifact(X, 500, "model", CONFIG, "w"), DRAIN)
+    assert [(c.digest, c.target) for c in plan_copies(cluster.state).copies] == [(X, "b"), (second.digest, "a")]
+
+
+def test_every_other_node_becomes_the_fallback_in_turn():
+    cluster, seen = holding(*map(node, "abc"), setting("artifacts", Artifacts(collect_ms=1_000)), DRAIN), set()
+    for _ in range(2):
+        seen |= {copy.target for copy in plan_copies(cluster.after(FALLBACK_FOR * 1_000).state).fallbacks}
+    assert (targets(cluster), seen) == (["a"], {"b", "c"})
+
+
+def test_copying_that_does_not_finish_raises_an_alert_with_the_hourly_cost():
+    cluster = holding(node("other"), setting("machine/w", Machine(rented=Rented("gpu", 249, 1, "idle"))))
+    cluster.do(setting("rentals", Rentals({"w": Rental("gpu", 249, 0, "joined", ending_ms=1)})))
+    cluster.after(COPY_MS, beating=["w", "other"]).do(DRAIN)
+    assert alert(cluster, "last_copies") is None
+    raised = alert(cluster.after(6 * COPY_MS, beating=["w", "other"]), "last_copies")
+    assert raised is not None
+    assert "249" in raised.headline
+    assert X[:12] in raised.sentence
+    assert alert(cluster, "machines_not_ended") is None
+    cluster.do(AddHolder(X, "other"))
+    assert alert(cluster, "last_copies") is None
+
+
+def test_copying_that_is_impossible_raises_the_alert_at_once():
+    assert targets(holding(DRAIN)) == []
+    assert alert(holding(DRAIN), "last_copies")
+    rented = setting("machine/w", Machine(rented=Rented("gpu", 249, 1)))
+    assert alert(holding(node("other"), rented, LeavePeer("w", 1)), "last_copies")
+    assert not alert(holding(node("other"), LeavePeer("w", 1)), "last_copies")
+
+
+def test_a_model_that_stays_under_replicated_raises_an_alert():
+    cluster = holding(node("s1", labels=STORAGE), node("s2", labels=STORAGE), AddHolder(X, "s1"))
+
+    def raised() -> bool:
+        return alert(cluster, "under_replicated_models") is not None
+
+    assert not raised()
+    cluster.after(COPY_MS, beating=["w", "s1", "s2"])
+    assert raised()
+    cluster.do(AddHolder(X, "s2"), RegisterArtifact(digest_of("new"), 1, "model", CONFIG, "w"))
+    assert not raised()
+    for harm, repair in (
+        (DoubtHolder(X, "s2", "w"), AddHolder(X, "s2")),
+        (LeavePeer("s2", 1), AddHolder(X, "store:b")),
+    ):
+        cluster.do(harm)
+        assert raised()
+        cluster.do(repair)
+        assert not raised()
+
+
+def test_a_single_node_cannot_have_more_copies():
+    cluster = given(replace(node("v"), role="voter"), RegisterArtifact(X, 1, "model", CONFIG, "v"))
+    assert alert(cluster.after(COPY_MS, beating=["v"]), "under_replicated_models") is None

@@ -1,0 +1,131 @@
+"""Removal of files by an operator, and each of its guards."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine.commands.artifacts import AddGames, RegisterArtifact, RemoveArtifacts
+from statemachine.commands.branches import BranchSpec, StartBranches
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import SaveCheckpoint
+from statemachine.commands.models import KeepModel, RefuseModel
+from statemachine.commands.plans import StartPlan
+from statemachine.errors import Code
+from statemachine.settings.projects import ProjectVersion
+from statemachine.types import Format
+from statemachine.work.project_versions import PROJECT
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    bound,
+    completed,
+    digest_of,
+    files,
+    game_config,
+    given,
+    item,
+    learnt,
+    model_file,
+    node,
+    participant,
+    played,
+    project,
+    template,
+    trained,
+)
+
+UNIQUE = f"training/{CONFIG}"
+
+
+def removal(*names: str) -> RemoveArtifacts:
+    return RemoveArtifacts("bad", tuple(map(digest_of, names)))
+
+
+def with_games() -> Cluster:
+    """Ten played games in `own`, and a hundred imported ones in `old`."""
+    cluster = given(RaiseFeatureLevel(4), node("a"), template(), game_config(), *played("own"))
+    cluster.do(AddGames(digest_of("old"), 9, CONFIG, "a", 100))
+    return cluster
+
+
+def test_removing_an_import_undoes_its_count_and_played_games_stay_counted() -> None:
+    cluster = with_games()
+    assert cluster.do(removal("old", "own", "old")) == {
+        "removed": [digest_of("old"), digest_of("own")],
+        "cancelled": [],
+    }
+    assert not cluster.state.artifacts
+    assert cluster.state.totals[CONFIG].games == 10
+    assert cluster.events("ArtifactForgotten") == [digest_of("old"), digest_of("own")]
+
+
+def test_the_total_of_a_branch_is_not_reduced() -> None:
+    cluster, branch = with_games(), f"{CONFIG}.b"
+    cluster.do(
+        StartBranches((BranchSpec(branch, CONFIG, "b", anew=True),)), AddGames(digest_of("x"), 9, branch, "a", 5)
+    )
+    cluster.do(removal("x"))
+    assert cluster.state.totals[branch].games == 5
+
+
+@pytest.mark.parametrize("while_running", [False, True])
+def test_the_next_training_does_not_wait_for_removed_games_to_be_played_again(while_running: bool) -> None:
+    cluster = with_games()
+    cluster.do(item("t", "training", inputs=files("own"), params={"games_seen": "110"}, unique=UNIQUE), bound("t", "a"))
+    steps = [completed("t", counts={}, outputs=(model_file("m"),)), removal("old")]
+    cluster.do(*(steps[::-1] if while_running else steps), *played("later", 7))
+    assert cluster.state.totals[CONFIG].new_games == 7
+
+
+@pytest.mark.parametrize("export_done", [False, True])
+def test_a_training_that_reads_the_file_through_a_step_is_cancelled(export_done: bool) -> None:
+    cluster = with_games()
+    cluster.do(item("t-export", "export", inputs=files("own", "old")), bound("t-export", "a"))
+    cluster.do(item("t", "training", depends_on=("t-export",), unique=UNIQUE))
+    if export_done:
+        cluster.do(completed("t-export"))
+    assert cluster.do(removal("old"))["cancelled"] == (["t"] if export_done else ["t", "t-export"])
+    assert cluster.status("t") == "cancelled"
+    assert not cluster.state.index.readers
+
+
+GUARDS = {
+    "an input of a user's item": [
+        item("mine", "analysis", inputs=files("x")),
+        AddGames(digest_of("x"), 9, CONFIG, "a", 1),
+    ],
+    "a candidate": trained("x"),
+    "a checkpoint": [
+        item("long", "analysis"),
+        bound("long", "a"),
+        lambda cluster: SaveCheckpoint("long.1", cluster.state.jobs["long.1"].fence, digest_of("x"), 9),
+    ],
+    "listed code": [RegisterArtifact(digest_of("x"), 9, PROJECT, "", "a"), project(ProjectVersion(digest_of("x")))],
+    "the games of a kept model": [
+        *played("x"),
+        *learnt(item("m", "training", inputs=files("x")), "m"),
+        KeepModel(digest_of("m"), keep=True),
+    ],
+    "a player of a tournament": [
+        *trained("x"),
+        RefuseModel(CONFIG, digest_of("x"), "weak"),
+        StartPlan("cup", CONFIG, Format.FIXED, (participant("x"), "random"), 4),
+    ],
+}
+
+
+@pytest.mark.parametrize("guard", GUARDS)
+def test_nothing_is_removed_or_cancelled_if_one_file_is_needed(guard: str) -> None:
+    cluster = with_games()
+    cluster.do(*GUARDS[guard], item("t", "training", inputs=files("old"), unique=UNIQUE))
+    cluster.refuses(removal("old", "x"), Code.CONFLICT, digest_of("x"))
+
+
+def test_nothing_is_removed_if_one_file_is_unknown() -> None:
+    with_games().refuses(removal("old", "x"), Code.NOT_FOUND)
+
+
+def test_an_upload_of_the_kind_checkpoint_is_an_ordinary_file() -> None:
+    cluster = with_games()
+    cluster.do(RegisterArtifact(digest_of("x"), 9, "checkpoint", CONFIG, "a"))
+    assert cluster.do(removal("x"))["removed"] == [digest_of("x")]

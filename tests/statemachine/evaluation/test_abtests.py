@@ -1,0 +1,123 @@
+"""Tests of two players: what their interval means, and when a sequential one ends."""
+
+from __future__ import annotations
+
+from math import isclose
+from random import Random
+
+import pytest
+
+from statemachine.evaluation.abtests import difference, elo_of, sample_of_test
+from statemachine.evaluation.elo import expected_score
+from statemachine.evaluation.meetings import Record
+from statemachine.evaluation.progress import next_meetings, read
+from statemachine.evaluation.samples import Sample, sample_of
+from statemachine.schema.plans import Forfeit
+from statemachine.types import Format, MatchResult, Tally
+from tests.support.plans import count, plan, result
+
+SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
+
+
+def groups(elo: float, number: int, rng: Random) -> Sample:
+    """Pairs of games without draws between players that far apart."""
+    bins = [0] * 5
+    for _ in range(number):
+        bins[sum(2 * (rng.random() < expected_score(elo)) for _ in range(2))] += 1
+    won = bins[2] + 2 * bins[4]
+    return sample_of((Tally(1, 1, won, 2 * number - won, 0),), bins)
+
+
+def test_elo_and_score_are_two_names_of_one_thing():
+    for seats in (((1 / 2, 1),), ((1 / 3, 5), (2 / 3, 5)), ((3 / 4, 1),)):
+        sample = Sample(seats=seats)
+        for elo in (-400, -20, 0, 35, 700):
+            assert isclose(elo_of(sample.expected(elo), sample), elo, abs_tol=0.01)
+    assert elo_of(1.0, Sample()) == pytest.approx(2_000)
+
+
+@pytest.mark.many_cases
+@pytest.mark.parametrize("elo", [0, 100, 400])
+def test_the_true_difference_is_within_the_interval_as_often_as_said(elo: int):
+    rng = Random(elo)
+    found = [difference(groups(elo, 50, rng), 0.05) for _ in range(1_000)]
+    assert sum(one.low <= elo <= one.high for one in found) / 1_000 > 0.93
+
+
+def test_without_games_nothing_is_known():
+    nothing = difference(Sample(), 0.05)
+    assert (round(nothing.elo), nothing.score) == (0, 0.5)
+    assert nothing.high - nothing.low > 700
+
+
+def test_results_count_from_the_side_of_the_first_player_with_and_without_groups():
+    sums = {}
+
+    def counts(*players: str) -> list[int]:
+        sample = sample_of_test(Record(plan(Format.FIXED, players), sums), "test")
+        return [number for _, number in sample.scores]
+
+    assert counts("z", "a") == [0, 0]
+    count(sums, "test", MatchResult("a", "z", (Tally(1, 1, 3, 1, 0),), (0, 0, 1, 0, 1)))
+    assert counts("z", "a") == [1, 0, 1, 0, 0]
+    count(sums, "test", result("a", "z", 1, 0, 1))
+    assert counts("z", "a") == [4, 1, 1], "games one by one, since not all came in groups"
+    assert counts("a", "z") == [1, 1, 4]
+
+
+def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allows():
+    row = plan(Format.FIXED, 2, games=100)
+    sums = {}
+    count(sums, "test", result("p000", "p001", 20, 30))
+    assert [m.missing for m in next_meetings(row, sums)] == [50]
+    assert not read(row, sums).over
+    count(sums, "test", result("p000", "p001", 10, 40))
+    assert (read(row, sums).over, read(row, sums).winner) == (True, "p001")
+    assert next_meetings(row, sums) == []
+    even, even_sums = plan(Format.FIXED, 2, games=100), {}
+    count(even_sums, "test", result("p000", "p001", 52, 48))
+    assert (read(even, even_sums).winner, read(even, even_sums).meetings[0].note) == (
+        "",
+        "no difference is found in that many games",
+    )
+    count(even_sums, "test", result("p000", "p001", 80, 10))
+    assert read(even, even_sums).winner == "p000"
+
+
+@pytest.mark.parametrize(
+    ("won", "lost", "over", "winner", "said"),
+    [
+        (20, 0, False, "", "judged after 40"),
+        (40, 10, True, "p000", ""),
+        (10, 40, True, "p001", ""),
+        (26, 24, False, "", "open after 50 games, 400 at most"),
+        (150, 150, True, "", "neither is stronger by 100 Elo"),
+        (226, 174, True, "", "nothing is decided after 400 games"),
+    ],
+)
+def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, winner: str, said: str):
+    sums = {}
+    count(sums, "test", result("p000", "p001", won, lost))
+    reading = read(SEQUENTIAL, sums)
+    assert (reading.over, reading.winner) == (over, winner)
+    assert said in reading.meetings[0].note
+    assert bool(next_meetings(SEQUENTIAL, sums)) is not over
+
+
+@pytest.mark.many_cases
+def test_equal_players_are_seldom_told_apart():
+    rng = Random(5)
+    wrong = 0
+    for _ in range(200):
+        sums = {}
+        while not (reading := read(SEQUENTIAL, sums)).over:
+            won = sum(rng.random() < 0.5 for _ in range(20))
+            count(sums, "test", result("p000", "p001", won, 20 - won))
+        wrong += bool(reading.winner)
+    assert wrong <= 20, "the allowed error is one in twenty"
+
+
+def test_a_test_of_somebody_who_cannot_play_is_over_with_the_reason():
+    row = plan(Format.FIXED, 2, Forfeit("test", "p001", "its file is broken"), games=10)
+    reading = read(row, {})
+    assert (reading.over, reading.winner, reading.meetings[0].note) == (True, "p000", "its file is broken")

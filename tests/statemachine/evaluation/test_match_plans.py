@@ -1,0 +1,172 @@
+"""Plans of matches in the log: what is counted for them, once, and how they end."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.matches import VoidMatch
+from statemachine.commands.plans import EndPlan, ForfeitMatch, RecordMeeting, StartPlan
+from statemachine.errors import Code
+from statemachine.evaluation.plans import MAX_FORFEITS
+from statemachine.evaluation.progress import read, results_of
+from statemachine.schema.matches import InPlan
+from statemachine.types import Format, MatchResult, Tally
+from tests.statemachine.invariants import check_indexes
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    claimed,
+    completed,
+    digest_of,
+    given,
+    item,
+    pairs,
+    participant,
+    trained,
+)
+
+A, B = participant("a"), participant("b")
+START = StartPlan("cup", CONFIG, Format.ROUND_ROBIN, (A, B, "random"), 4)
+
+
+def cup() -> Cluster:
+    return given(*trained("a"), *trained("b"), START)
+
+
+def played(cluster: Cluster, work: str, meeting: str, result: MatchResult) -> Cluster:
+    cluster.do(
+        item(work, "evaluation", gauntlet="cup", params={"meeting": meeting} if meeting else {}),
+        claimed(f"claim-{work}", work_types=("evaluation",)),
+        completed(work, match=result),
+    )
+    return cluster
+
+
+def test_a_plan_is_started_once():
+    cluster = cup()
+    assert cluster.do(START) == {"plan": "cup", "status": "running", "repeat": True}
+    cluster.refuses(replace(START, games=6), Code.CONFLICT, "'cup'")
+    assert cluster.events("PlanStarted") == ["cup"]
+
+
+@pytest.mark.parametrize(
+    ("change", "code", "word"),
+    [
+        ({"players": (A, B, A)}, Code.INVALID, "twice"),
+        ({"players": (A, participant("ghost"))}, Code.NOT_FOUND, "nobody registered"),
+        ({"config": "hex8_3p"}, Code.INVALID, "hex8_3p"),
+        ({"format": Format.FIXED}, Code.INVALID, "two players"),
+        ({"plan": "g"}, Code.CONFLICT, "gauntlet"),
+    ],
+)
+def test_a_plan_that_could_not_be_played_is_refused(change, code, word):
+    cluster = given(*trained("a"), *trained("b"), StartGauntlet("g", CONFIG, digest_of("a"), "random"))
+    cluster.refuses(replace(START, **change), code, word)
+
+
+def test_an_evaluation_counts_for_its_match_and_for_the_ratings():
+    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
+    (match,) = cluster.state.matches.values()
+    assert (match.counted, match.gauntlet) == (InPlan("cup", "1.1"), "")
+    assert [*results_of(cluster.state, "cup")] == [("1.1", *sorted((B, "random")))]
+    assert len(cluster.state.standings) == 1
+    check_indexes(cluster.state)
+
+
+def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
+    cluster = played(cup(), "e1", "", pairs(B, "random", wins=2))
+    assert [m.counted for m in cluster.state.matches.values()] == [UNSET]
+    assert results_of(cluster.state, "cup") == {}
+
+
+def test_a_result_that_does_not_fit_the_plan_is_refused():
+    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
+    stranger = RecordMeeting("m1", "cup", "1.1", pairs("heuristic", "random", wins=2))
+    cluster.refuses(stranger, Code.INVALID, "heuristic", "no player")
+    wide = MatchResult(B, "random", (Tally(1, 1, 4, 0, 0),), (0,) * 8 + (1,))
+    cluster.refuses(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "groups of 2 games")
+    cluster.refuses(RecordMeeting("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
+
+
+def test_games_from_outside_count_once():
+    cluster = cup()
+    found = RecordMeeting("m1", "cup", "1.1", pairs("random", B, wins=2), "arena")
+    assert cluster.do(found) == {"match": "m1"}
+    assert cluster.do(found) == {"match": "m1", "repeat": True}
+    (row,) = results_of(cluster.state, "cup").values()
+    assert sum(t.games for t in row.tally) == 4
+
+
+def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
+    cluster = cup()
+    cluster.do(
+        RecordMeeting("m2", "cup", "1.1", MatchResult(B, "random", (Tally(1, 1, 1, 0, 0),))),
+        RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)),
+        RecordMeeting("m3", "cup", "1.2", pairs(A, "random", wins=2)),
+        VoidMatch("m1", "broken engine"),
+    )
+    check_indexes(cluster.state)
+    (row, _) = results_of(cluster.state, "cup").values()
+    assert (row.matches, row.histogram) == (1, ())
+    cluster.do(VoidMatch("m2", "broken engine"), VoidMatch("m3", "broken engine"))
+    assert cluster.state.index.meetings == {}
+    check_indexes(cluster.state)
+    assert cluster.restored().state.index.meetings == {}
+
+
+def test_a_match_that_is_over_stays_as_it_is():
+    cluster = cup()
+    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "is over")
+    played(cluster, "late", "1.1", pairs("random", B, wins=9))
+    (row,) = results_of(cluster.state, "cup").values()
+    assert row.matches == 1
+    assert [m.counted for m in cluster.state.matches.values()] == [InPlan("cup", "1.1"), UNSET]
+
+
+def test_a_forfeit_is_recorded_once_for_a_player_and_once_for_a_match():
+    cluster = cup()
+    gone = ForfeitMatch("cup", "1.1", "its file is broken", A)
+    assert [cluster.do(gone), cluster.do(replace(gone, meeting="2.1"))] == [True, False]
+    open_ = ForfeitMatch("cup", "1.1", "timeout")
+    assert [cluster.do(open_), cluster.do(open_), cluster.do(replace(open_, meeting="2.1"))] == [True, False, True]
+    cluster.refuses(replace(gone, player="nobody"), Code.INVALID, "nobody")
+    for number in range(MAX_FORFEITS - 3):
+        cluster.do(replace(open_, meeting=f"x{number}"))
+    cluster.refuses(replace(open_, meeting="more"), Code.LIMIT, "cancel it")
+
+
+def test_a_plan_is_completed_by_what_its_games_say():
+    cluster = cup()
+    cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
+    cluster.refuses(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, "4 games")
+    cluster.refuses(EndPlan("cup", "running"), Code.INVALID, "'running'")
+    cluster.refuses(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
+    end = EndPlan("cup", "completed", winner=B, games=4)
+    assert [cluster.do(end), cluster.do(end)] == ["completed", "completed"]
+    cluster.refuses(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed already")
+    cluster.refuses(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
+    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs(B, "random", wins=2)), Code.ILLEGAL_TRANSITION)
+    assert cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))["repeat"]
+    assert (cluster.state.plans["cup"].winner, cluster.events("PlanEnded")) == (B, ["cup"])
+
+
+def test_games_that_end_after_the_plan_count_for_the_ratings_alone():
+    cluster = cup()
+    cluster.do(EndPlan("cup", "cancelled", "not needed"))
+    played(cluster, "e1", "1.1", pairs(B, "random", wins=2))
+    assert results_of(cluster.state, "cup") == {}
+    assert len(cluster.state.standings) == 1
+
+
+def test_a_plan_is_the_same_after_a_snapshot():
+    cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
+    twin = cluster.restored()
+    for one in (cluster, twin):
+        played(one, "e2", "2.1", pairs(A, "random", wins=1, losses=1))
+    readings = [read(one.state.plans["cup"], results_of(one.state, "cup")) for one in (cluster, twin)]
+    assert readings[0] == readings[1]
+    assert readings[0].meetings[0].over

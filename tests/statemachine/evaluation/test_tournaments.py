@@ -1,0 +1,240 @@
+"""Tournaments of every format and size: they end, whatever the results are, and say who is first."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from itertools import combinations
+from random import Random
+
+import pytest
+
+from statemachine.evaluation import rounds
+from statemachine.evaluation.elo import UNANCHORED_ELO, expected_score, rankings
+from statemachine.evaluation.progress import next_meetings, read
+from statemachine.evaluation.rounds import round_robin, swiss_rounds
+from statemachine.schema.plans import Forfeit
+from statemachine.tallies import ConfigResults
+from statemachine.types import Format
+from tests.support.plans import by_chance, by_strength, count, names, plan, play_out, result
+from tests.support.state_machine import CONFIG
+
+TOURNAMENTS = [
+    Format.ROUND_ROBIN,
+    Format.SINGLE_ELIMINATION,
+    Format.DOUBLE_ELIMINATION,
+    Format.SWISS,
+]
+SIZES = range(2, 66)
+
+
+def matches(form: Format, players: int) -> tuple[int, int]:
+    """The fewest and most matches between two players."""
+    each_round = players // 2
+    return {
+        Format.ROUND_ROBIN: (players * (players - 1) // 2,) * 2,
+        Format.SINGLE_ELIMINATION: (players - 1,) * 2,
+        Format.DOUBLE_ELIMINATION: (2 * players - 2, 2 * players - 1),
+        Format.SWISS: (each_round * swiss_rounds(players),) * 2,
+    }[form]
+
+
+@pytest.mark.many_cases
+@pytest.mark.parametrize("form", TOURNAMENTS)
+@pytest.mark.parametrize("sizes", [SIZES[:30], SIZES[30:]], ids=["small", "large"])
+def test_a_tournament_of_any_size_ends_after_the_right_number_of_matches(form: Format, sizes: range):
+    for players in sizes if form is not Format.ROUND_ROBIN else sizes[::5]:
+        reading, sums = play_out(plan(form, players), by_chance(Random(players)))
+        fewest, most = matches(form, players)
+        assert fewest <= len(sums) <= most, (form, players)
+        assert reading.over
+        first = [line.player for line in reading.table if line.place == 1]
+        assert reading.winner == (first[0] if len(first) == 1 else "")
+        assert reading.winner or form in (Format.ROUND_ROBIN, Format.SWISS)
+        assert sorted(line.player for line in reading.table) == [*names(players)]
+
+
+@pytest.mark.parametrize("form", [Format.ROUND_ROBIN, Format.SWISS])
+def test_players_who_are_equal_share_a_place_and_nobody_of_them_wins(form: Format):
+    def draw_with_the_weakest(meeting):
+        strong = by_strength(meeting)
+        return strong if "p003" in (strong.a, strong.b) else result(strong.a, strong.b, 0, 0, meeting.missing)
+
+    reading, _ = play_out(plan(form, 4, rounds=3), draw_with_the_weakest)
+    assert [line.place for line in reading.table] == [1, 1, 1, 4]
+    assert (reading.over, reading.winner) == (True, "")
+
+
+@pytest.mark.parametrize("form", TOURNAMENTS)
+def test_the_strongest_player_wins_and_the_next_is_second(form: Format):
+    for players in (2, 3, 5, 8, 13, 32):
+        reading, _ = play_out(plan(form, players), by_strength)
+        assert [line.player for line in reading.table[:2]] == ["p000", "p001"]
+
+
+@pytest.mark.parametrize("form", TOURNAMENTS)
+def test_the_order_of_results_does_not_matter(form: Format):
+    for seed in range(8):
+        rng = Random(seed)
+        row = plan(form, rng.randint(2, 12))
+        reading, sums = play_out(row, by_chance(rng))
+        shuffled = [*sums.items()]
+        rng.shuffle(shuffled)
+        assert read(row, dict(shuffled)) == reading
+
+
+@pytest.mark.many_cases
+@pytest.mark.parametrize("form", TOURNAMENTS)
+def test_two_hundred_and_fifty_six_players_are_read_quickly(form: Format):
+    row = plan(form, 256)
+    _, sums = play_out(row, by_strength) if form is not Format.ROUND_ROBIN else (None, {})
+    began = time.process_time()
+    reading = read(row, sums)
+    assert time.process_time() - began < 1.0
+    assert len(reading.table) == 256
+
+
+def test_the_true_distance_from_the_mean_is_within_the_interval_as_often_as_said():
+    rng = Random(7)
+    held = []
+    for _ in range(60):
+        true = {player: rng.gauss(0, 120) for player in names(6)}
+
+        def play(meeting, true=true):
+            won = sum(rng.random() < expected_score(true[meeting.a] - true[meeting.b]) for _ in range(meeting.missing))
+            return result(meeting.a, meeting.b, won, meeting.missing - won)
+
+        _, sums = play_out(plan(Format.ROUND_ROBIN, 6, games=20), play)
+        mean = sum(true.values()) / 6
+        held += [
+            abs(row.elo - UNANCHORED_ELO - true[row.participant] + mean) <= 1.96 * row.stderr
+            for row in rankings(ConfigResults(CONFIG, tuple(sums.values()), {}), pinned={})
+        ]
+    assert sum(held) / len(held) > 0.9
+
+
+def test_a_round_robin_begins_a_match_as_soon_as_both_players_are_free():
+    row = plan(Format.ROUND_ROBIN, 6)
+    first, *_ = next_meetings(row, {})
+    sums = {}
+    count(sums, first.name, by_strength(first))
+    assert len(next_meetings(row, sums)) == 2, "both wait for players of the same round"
+    for meeting in next_meetings(row, sums)[:1]:
+        count(sums, meeting.name, by_strength(meeting))
+    assert {meeting.round for meeting in next_meetings(row, sums)} == {1, 2}
+
+
+def test_everybody_meets_everybody_once_in_a_round_robin_and_plays_once_in_a_round():
+    for players in SIZES:
+        found = [*round_robin(names(players))]
+        assert sorted(tuple(sorted(pair)) for _, _, *pair in found) == [*combinations(names(players), 2)]
+        busy = Counter((number, player) for _, number, *pair in found for player in pair)
+        assert set(busy.values()) == {1}
+        assert max(number for _, number, *_ in found) == players - 1 + players % 2
+
+
+def test_nobody_meets_twice_in_a_swiss_tournament_while_another_opponent_is_left():
+    for players in range(4, 40):
+        _, sums = play_out(plan(Format.SWISS, players), by_chance(Random(players)))
+        assert len({key[1:] for key in sums}) == len(sums), players
+
+
+@pytest.mark.parametrize("players", range(4, 14))
+def test_a_swiss_tournament_of_many_rounds_repeats_no_match_while_half_of_the_players_are_new(players: int):
+    for seed in range(12):
+        # So long everybody has at least half of the others left, and then there is always such a round.
+        _, sums = play_out(plan(Format.SWISS, players, rounds=max(players // 2, 1)), by_chance(Random(seed)))
+        assert len({key[1:] for key in sums}) == len(sums), seed
+
+
+def test_a_round_that_was_drawn_with_old_opponents_and_has_begun_is_played_to_its_end():
+    def drawn(sums):
+        return [(m.name, m.a, m.b) for m in read(row, sums).meetings if m.round == 7]
+
+    for seed in range(500):
+        row = plan(Format.SWISS, 9, rounds=7)
+        _, sums = play_out(plan(Format.SWISS, 9, rounds=6), by_chance(Random(seed)))
+        with pytest.MonkeyPatch.context() as earlier:
+            earlier.setattr(rounds, "renewed", lambda pairs, met: pairs)
+            old = drawn(sums)
+        if old != drawn(sums):
+            break
+    name, a, b = next(one for one in old if one not in drawn(sums) and one[2])
+    count(sums, name, result(a, b, 1, 0))
+    assert drawn(sums) == old
+
+
+def test_a_swiss_tournament_has_as_many_rounds_as_asked_for_and_nobody_rests_twice():
+    row = plan(Format.SWISS, 7, rounds=7)
+    reading, _ = play_out(row, by_chance(Random(3)))
+    rested = [m.winner for m in reading.meetings if m.note == "no opponent"]
+    assert sorted(rested) == [*names(7)]
+    few, _ = play_out(plan(Format.SWISS, 4, rounds=200), by_strength)
+    assert max(m.round for m in few.meetings) == 3
+
+
+def test_in_an_elimination_the_ones_named_first_have_no_opponent_and_meet_late():
+    reading = read(plan(Format.SINGLE_ELIMINATION, 5), {})
+    free = [m.winner for m in reading.meetings if m.note]
+    assert free == ["p000", "p001", "p002"]
+    assert {line.won for line in reading.table} == {0}, "to have no opponent is no win here"
+    reading, _ = play_out(plan(Format.SINGLE_ELIMINATION, 16), by_strength)
+    assert (reading.meetings[-1].a, reading.meetings[-1].b) == ("p000", "p001")
+
+
+def test_the_winner_of_the_lower_bracket_has_to_win_the_final_twice():
+    def upset(meeting):
+        strong = by_strength(meeting)
+        return result(strong.b, strong.a, 2, 0) if meeting.name.startswith("upper-2") else strong
+
+    reading, _ = play_out(plan(Format.DOUBLE_ELIMINATION, 4), upset)
+    assert [m.name for m in reading.meetings[-2:]] == ["final-1", "final-2"]
+    assert reading.winner == "p000"
+
+
+def test_as_many_points_are_followed_by_more_games_and_in_the_end_the_first_one_goes_on():
+    row = plan(Format.SINGLE_ELIMINATION, 2, games=4)
+    sums = {}
+    count(sums, "1", result("p001", "p000", 1, 1, 2))
+    (meeting,) = next_meetings(row, sums)
+    assert (meeting.games, meeting.missing) == (4, 2)
+    count(sums, "1", result("p000", "p001", 1, 1))
+    assert next_meetings(row, sums)[0].missing == 2
+    count(sums, "1", result("p000", "p001", 0, 0, 2))
+    reading = read(row, sums)
+    assert (reading.winner, "first" in reading.meetings[0].note) == ("p000", True)
+
+
+def test_a_player_who_cannot_play_loses_what_is_left_with_the_reason():
+    for form in TOURNAMENTS:
+        row = plan(form, 5, Forfeit("1.1", "p000", "its file is broken"))
+        reading, sums = play_out(row, by_strength)
+        assert reading.winner == "p001"
+        assert not any("p000" in key for key in sums)
+        (line,) = [line for line in reading.table if line.player == "p000"]
+        assert (line.games, line.note) == (0, "its file is broken")
+
+
+def test_games_that_were_played_count_although_a_player_forfeits_later():
+    row = plan(Format.ROUND_ROBIN, 3)
+    _, sums = play_out(row, by_strength)
+    late = plan(Format.ROUND_ROBIN, 3, Forfeit("9", "p000", "gone"))
+    assert read(late, sums).winner == "p000"
+
+
+def test_a_match_that_nobody_can_play_gives_no_points_and_a_bracket_goes_on():
+    lost = Forfeit("1.1", "", "")
+    reading, _ = play_out(plan(Format.ROUND_ROBIN, 4, lost), by_strength)
+    (meeting,) = [m for m in reading.meetings if m.note]
+    assert (meeting.name, meeting.winner, meeting.note) == ("1.1", "", "not played")
+    assert sum(line.won for line in reading.table) == 5
+    reading, _ = play_out(plan(Format.SINGLE_ELIMINATION, 4, lost), by_strength)
+    assert (reading.meetings[0].winner, reading.winner) == ("p000", "p000")
+
+
+def test_two_who_cannot_play_both_lose():
+    row = plan(Format.DOUBLE_ELIMINATION, 4, Forfeit("a", "p000", "x"), Forfeit("b", "p003", "y"))
+    reading, _ = play_out(row, by_strength)
+    assert (reading.winner, reading.over) == ("p001", True)
+    everybody = [Forfeit(player, player, "no program") for player in names(4)]
+    assert all(read(plan(form, 4, *everybody), {}).over for form in TOURNAMENTS)

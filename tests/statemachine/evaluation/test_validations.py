@@ -1,0 +1,47 @@
+"""Validations of new models: which were played, and what a failed one says."""
+
+from statemachine.alarms.failing import PAUSE_MS, again_at_ms
+from statemachine.commands.models import PromoteModel
+from statemachine.evaluation.validations import failed_validation, untested, validations
+from statemachine.types import Evidence
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    claimed,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    given,
+    item,
+    pairs,
+    participant,
+    template,
+    trained,
+)
+
+MODEL = digest_of("m1")
+
+
+def play(cluster: Cluster, outcome: object) -> None:
+    """The next validation of the model is played, and ends so."""
+    name = validations(cluster.state, CONFIG, MODEL)[1]
+    cluster.do(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
+    cluster.do(outcome(name))  # type: ignore[operator]
+
+
+def test_a_failed_validation_leaves_a_model_untested_until_one_succeeds() -> None:
+    cluster = given(template(), game_config(), *trained("m0"), *trained("m1"))
+    cluster.do(PromoteModel(CONFIG, digest_of("m0"), "", Evidence("initial")))
+    assert failed_validation(cluster.state, CONFIG, MODEL) is None
+    assert failed_validation(cluster.state, CONFIG, digest_of("m0")) is None, "a champion is no candidate"
+    play(cluster, failed)
+    rows, following = validations(cluster.state, CONFIG, MODEL)
+    assert ([row.work for row in rows], following) == ([rows[0].work], f"{rows[0].work}-1")
+    assert again_at_ms(rows) == rows[0].finished_at_ms + PAUSE_MS
+    (found,) = untested(cluster.state, CONFIG, 5)
+    assert (found.digest, found.at_ms) == (MODEL, rows[0].finished_at_ms)
+    assert "it broke" in found.reason
+    play(cluster, lambda name: completed(name, counts={}, match=pairs(participant("m1"), "random", wins=1)))
+    assert failed_validation(cluster.state, CONFIG, MODEL) is None
+    assert [*untested(cluster.state, CONFIG, 5)] == []

@@ -1,0 +1,116 @@
+"""Take-overs that happen late or in sequence, and identical weights in related configs."""
+
+from __future__ import annotations
+
+import pytest
+
+from executors.agent import stage_programs
+from statemachine import queries
+from statemachine.alarms.current import alarms
+from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact
+from statemachine.commands.branches import EndBranch, StartBranches, TakeBackBranch, TakeOverBranch
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.errors import Code
+from statemachine.schema.branches import BranchStatus
+from statemachine.schema.work import WorkStatus
+from statemachine.settings import Retention
+from statemachine.settings.game_configs import Stage
+from statemachine.settings.projects import ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.types import Output
+from statemachine.work.project_versions import in_use
+from tests.statemachine.experiments.test_branches import NEW, OLD, RATE, SLOW, config, played, promoted, spec
+from tests.support.state_machine import CONFIG, TEMPLATE, bound, completed, digest_of, given, item, node, setting
+
+FAST = f"{CONFIG}.fast"
+
+
+def learning(level=4, **settings):
+    cluster = given(RaiseFeatureLevel(level), node("a", slots=50), setting(f"template/{TEMPLATE}", Template(("run",))))
+    cluster.do(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
+    return cluster
+
+
+def take_over(cluster, branch, changes, model, previous):
+    cluster.do(StartBranches((spec(branch, changes, group=model),)), *promoted(model, previous, branch))
+    cluster.do(TakeOverBranch(branch, "better"))
+
+
+def training(name, key, weights):
+    output = Output("model.pt", digest_of(weights), 1_000, "model")
+    return item(name, "training", config=key), bound(name, "a"), completed(name, 0, outputs=(output,))
+
+
+@pytest.mark.parametrize(("stage", "kind", "name"), [("play", "model", "second"), ("show", "games", "ours")])
+def test_files_of_a_finished_branch_use_the_programs_of_its_parent(stage, kind, name):
+    cluster = learning(play=Stage(TEMPLATE), show=Stage(TEMPLATE))
+    cluster.do(StartBranches((spec(),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW))
+    cluster.do(TakeOverBranch(SLOW, "better"))
+    (digest,) = (digest for _, digest in cluster.state.index.artifacts[kind, SLOW])
+    program = stage_programs.find(cluster.state, stage, kind, digest, Template(("built-in",)))
+    assert (program.config, program.program.argv) == (CONFIG, ("run",))
+
+
+def test_the_code_of_a_finished_branch_is_protected_and_never_silently_left_out():
+    cluster = learning()
+    cluster.do(setting("retention", Retention(work_ms=10_000)))
+    cluster.do(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.do(StartBranches((spec(version=NEW.digest),)), *promoted("second", "first", SLOW))
+    cluster.after(1)
+    cluster.do(EndBranch(SLOW, "completed", "done"))
+    assert NEW.digest in in_use(cluster.state)
+    cluster.after(11_000)
+    assert NEW.digest not in in_use(cluster.state)
+    cluster.do(setting("project/othello", ProjectVersions((OLD,), selected=OLD.digest)))
+    cluster.refuses(TakeOverBranch(SLOW, "late"), Code.CONFLICT)
+    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+
+
+@pytest.mark.parametrize(("level", "status", "alerts"), [(4, BranchStatus.CANCELLED, 0), (3, BranchStatus.RUNNING, 1)])
+def test_a_branch_whose_champion_was_deleted_does_not_run_unnoticed(level, status, alerts):
+    cluster = learning(level)
+    cluster.do(setting("retention", Retention(former_models=1)))
+    take_over(cluster, SLOW, None, "second", "first")
+    cluster.do(*promoted("third", "second"), *promoted("fourth", "third"), ForgetArtifact(digest_of("second")))
+    cluster.do(AddHolder(digest_of("fourth"), "a"), TakeBackBranch(SLOW, "late"))
+    assert cluster.state.branches[SLOW].status is status
+    assert cluster.state.config(CONFIG) == config()
+    assert [alarm.kind for alarm in alarms(cluster.state)].count("unserved_champion") == alerts
+
+
+def test_take_overs_are_undone_oldest_first():
+    cluster = learning()
+    take_over(cluster, SLOW, {}, "second", "first")
+    take_over(cluster, FAST, {}, "third", "second")
+    cluster.do(TakeBackBranch(SLOW, "chance"))
+    assert cluster.do(TakeBackBranch(FAST, "chance"))["champion"] == digest_of("first")
+    champions = cluster.restored().state.index.champions
+    assert champions == {CONFIG: digest_of("first"), SLOW: digest_of("second"), FAST: digest_of("third")}
+
+
+def test_take_overs_that_changed_the_same_setting_are_undone_newest_first():
+    cluster = learning()
+    take_over(cluster, SLOW, {RATE: '"1e-4"'}, "second", "first")
+    take_over(cluster, FAST, {RATE: '"1e-2"'}, "third", "second")
+    cluster.refuses(TakeBackBranch(SLOW, "chance"), Code.CONFLICT)
+    cluster.do(TakeBackBranch(FAST, "chance"), TakeBackBranch(SLOW, "chance"))
+    assert cluster.state.config(CONFIG) == config()
+    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+
+
+@pytest.mark.parametrize("from_scratch", [False, True])
+def test_a_branch_may_train_the_same_weights_as_its_parent(from_scratch):
+    cluster = learning()
+    cluster.do(StartBranches((spec(anew=from_scratch),)), *training("same", SLOW, "first"))
+    assert cluster.state.work["same"].status is WorkStatus.COMPLETED
+    assert cluster.state.models[digest_of("first")].config == CONFIG
+    assert queries.champion(cluster.restored().state, SLOW) == digest_of("first")
+
+
+@pytest.mark.parametrize(("level", "key"), [(3, SLOW), (4, "hex8_3p")])
+def test_the_same_weights_are_refused_for_another_game_and_below_level_4(level, key):
+    cluster = learning(level)
+    *start, completion = training("same", key, "first")
+    cluster.do(StartBranches((spec(),)), *start)
+    cluster.refuses(completion, Code.CONFLICT)
+    cluster.refuses(RegisterArtifact(digest_of("first"), 1_000, "model", SLOW, "a"), Code.CONFLICT)

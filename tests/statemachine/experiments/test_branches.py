@@ -1,0 +1,360 @@
+"""Branches: what they begin with, what they keep for themselves, and how the parent takes one over and back."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from statemachine import queries
+from statemachine.accounting import spending
+from statemachine.commands.branches import (
+    BranchSpec,
+    EndBranch,
+    StartBranches,
+    TakeBackBranch,
+    TakeOverBranch,
+)
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel
+from statemachine.errors import Code
+from statemachine.evaluation.elo import rankings, table_of
+from statemachine.schema.branches import BranchStatus
+from statemachine.schema.figures import Spent
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.work import WorkStatus
+from statemachine.settings import branches as branch_settings
+from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.types import Evidence
+from statemachine.work.project_versions import selected_for
+from statemachine.work.window import window
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    bound,
+    claimed,
+    completed,
+    digest_of,
+    games_file,
+    given,
+    item,
+    node,
+    pairs,
+    participant,
+    setting,
+    started,
+    trained,
+)
+
+SLOW = f"{CONFIG}.slow"
+RATE = "training.stage.params.learning_rate"
+OLD, NEW = (ProjectVersion(digit * 64) for digit in "ab")
+
+
+def config(**more):
+    stage = Stage(TEMPLATE)
+    training = Training(Stage(TEMPLATE, params={"learning_rate": "0.001", "steps": "50"}))
+    return GameConfig(
+        **{"initial": stage, "selfplay": Selfplay(stage), "training": training, "gate": Gate(stage), **more}
+    )
+
+
+def spec(branch=SLOW, changes=None, **more):
+    changes = {RATE: '"3e-4"'} if changes is None else changes
+    return BranchSpec(branch, CONFIG, more.pop("group", "slow"), changes, **more)
+
+
+def played(name, games=10, key=CONFIG):
+    """Steps that play a file of games."""
+    return item(name, config=key), bound(name, "a"), completed(name, games, outputs=(games_file(name, games),))
+
+
+def promoted(name, previous="", key=CONFIG):
+    """Steps that make a champion."""
+    evidence = Evidence(kind="operator", note="it is") if previous else Evidence(kind="initial")
+    return *trained(name, key), PromoteModel(key, digest_of(name), digest_of(previous) if previous else "", evidence)
+
+
+def learning(**settings):
+    """A cluster whose config has a champion and a file of games."""
+    cluster = given(RaiseFeatureLevel(3), node("a", slots=50), setting(f"template/{TEMPLATE}", Template(("run",))))
+    cluster.do(setting(f"config/{CONFIG}", config(**settings)), *promoted("first"), *played("before"))
+    return cluster
+
+
+def names(files):
+    return [file.name.removesuffix(".npz") for file in files]
+
+
+def test_a_branch_has_the_champion_the_games_and_the_settings_of_its_parent_but_for_what_it_names():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), *played("after"), *played("own", key=SLOW))
+    state = cluster.state
+    assert queries.champion(state, SLOW) == digest_of("first")
+    assert names(window(state, SLOW, 1_000)) == ["before", "own"]
+    assert names(window(state, CONFIG, 1_000)) == ["before", "after"]
+    assert state.config(SLOW).training.stage.params == {"config": CONFIG, "learning_rate": "3e-4", "steps": "50"}
+    assert state.config(SLOW).selfplay.stage.params == {"config": CONFIG}
+    assert (state.totals[SLOW].games, state.totals[SLOW].games_behind) == (10, 20)
+
+
+def test_what_it_does_not_name_changes_with_its_parent_also_after_a_restart_of_the_node():
+    cluster = learning()
+    cluster.do(
+        StartBranches((spec(),)), setting(f"config/{CONFIG}", config(weight=33, gate=Gate(Stage(TEMPLATE), elo1=50)))
+    )
+    for state in (cluster.state, cluster.restored().state):
+        assert state.config(SLOW).weight == 33
+        assert state.config(SLOW).gate.elo1 == 50
+        assert state.config(SLOW).training.stage.params["learning_rate"] == "3e-4"
+
+
+def test_what_it_names_wins_over_what_follows_from_the_number_of_games():
+    stage = Stage(TEMPLATE, params={"learning_rate": "0.001"})
+    rules = Training(stage, steps_per_thousand_games=50, params_by_games={0: {"learning_rate": "0.1", "decay": "1"}})
+    cluster = learning(training=rules)
+    cluster.do(StartBranches((spec(changes={RATE: '"3e-4"', "training.stage.params.steps": '"7"'}),)))
+    training = cluster.state.config(SLOW).training
+    assert training.params_by_games == {0: {"decay": "1"}}
+    assert training.steps_per_thousand_games == 0
+    assert cluster.state.config(CONFIG).training == rules
+
+
+def test_a_step_is_entered_by_its_name():
+    step = Step("export", Stage(TEMPLATE, params={"format": "a"}))
+    cluster = learning(steps=(step,))
+    cluster.do(StartBranches((spec(changes={"steps.export.stage.params.format": '"b"'}),)))
+    assert cluster.state.config(SLOW).steps[0].stage.params == {"config": CONFIG, "format": "b"}
+
+
+def test_a_change_below_the_first_model_makes_other_nets():
+    assert branch_settings.makes_other_models(["weight", "initial.params.channels"])
+    assert not branch_settings.makes_other_models([RATE])
+
+
+def test_a_branch_does_nothing_while_its_changes_do_not_fit_its_parent():
+    cluster = learning()
+    cluster.do(StartBranches((spec(changes={"selfplay.ahead_games": "2000"}),)))
+    assert cluster.state.config(SLOW).enabled
+    training = Training(Stage(TEMPLATE), games_between=3_000)
+    cluster.do(setting(f"config/{CONFIG}", config(training=training)))
+    assert not cluster.state.config(SLOW).enabled
+    cluster.do(setting(f"config/{CONFIG}", config()))
+    assert cluster.state.config(SLOW).enabled
+
+
+def test_its_models_are_rated_together_with_those_of_its_parent():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), *promoted("second", "first", SLOW))
+    cluster.do(RecordMatch("m", SLOW, pairs(participant("second"), participant("first"), wins=20, losses=10)))
+    table = table_of(cluster.state, SLOW)
+    assert table.standings == table_of(cluster.state, CONFIG).standings
+    assert [row.participant for row in rankings(table)] == [participant("second")]
+    assert [row.participant for row in rankings(table_of(cluster.state, CONFIG))] == [participant("first")]
+    everyone = rankings(msgspec.structs.replace(table, config=""))
+    assert [row.participant for row in everyone] == [participant("second"), participant("first")]
+
+
+def test_a_promotion_in_one_leaves_the_champion_of_the_other():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), *promoted("ours", "first", SLOW))
+    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    assert queries.champion(cluster.state, SLOW) == digest_of("ours")
+    cluster.do(*promoted("theirs", "first"))
+    for state in (cluster.state, cluster.restored().state):
+        assert queries.champion(state, CONFIG) == digest_of("theirs")
+        assert queries.champion(state, SLOW) == digest_of("ours")
+        assert state.models[digest_of("first")].status is ModelStatus.FORMER
+
+
+def test_one_that_starts_anew_has_the_games_and_no_champion():
+    cluster = learning()
+    cluster.do(StartBranches((spec(changes={"initial.params.channels": '"96"'}, anew=True),)))
+    assert queries.champion(cluster.state, SLOW) == ""
+    totals = cluster.state.totals[SLOW]
+    assert (totals.generations, totals.new_games) == (0, 10)
+    assert names(window(cluster.state, SLOW, 1_000)) == ["before"]
+
+
+def test_branches_that_share_their_games_learn_from_those_of_their_group():
+    cluster = learning()
+    mine, other, alone = (f"{CONFIG}.{name}" for name in ("p-1", "p-2", "alone"))
+    cluster.do(
+        StartBranches(
+            (spec(mine, group="p", shares_games=True), spec(other, group="p", shares_games=True), spec(alone))
+        )
+    )
+    cluster.do(*played("x", key=mine), *played("y", key=other), *played("z", key=alone), *played("later"))
+    assert names(window(cluster.state, mine, 1_000)) == ["before", "x", "y"]
+    assert names(window(cluster.state, alone, 1_000)) == ["before", "z"]
+
+
+def test_its_jobs_run_its_own_version_of_the_project():
+    cluster = learning()
+    cluster.do(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")))
+    cluster.do(StartBranches((spec(changes={}, version=NEW.digest),)), *played("ours", key=SLOW), *played("theirs"))
+    assert [cluster.state.jobs[f"{name}.1"].version for name in ("ours", "theirs")] == [NEW.digest, OLD.digest]
+    assert selected_for(cluster.state, cluster.state.template(TEMPLATE), CONFIG) == OLD.digest
+
+
+def test_taking_over_moves_settings_version_champion_and_games_in_one_step_and_back():
+    cluster = learning()
+    cluster.do(setting("project/othello", ProjectVersions((OLD, NEW), selected=OLD.digest)))
+    cluster.do(
+        StartBranches((spec(version=NEW.digest),)), *played("ours", key=SLOW), *promoted("second", "first", SLOW)
+    )
+    before = {name: cluster.state.settings[name].value for name in (f"config/{CONFIG}", "project/othello")}
+    ours = cluster.state.models[digest_of("second")]
+    cluster.do(item("open", config=SLOW), TakeOverBranch(SLOW, "it learns faster"))
+    state = cluster.state
+    assert queries.champion(state, CONFIG) == queries.champion(state, SLOW) == digest_of("second")
+    assert state.models[digest_of("second")].generation == 2
+    assert state.config(CONFIG).training.stage.params["learning_rate"] == "3e-4"
+    assert state.project("othello").selected == NEW.digest
+    assert names(window(state, CONFIG, 1_000)) == ["before", "ours"]
+    assert state.config(SLOW) is None
+    assert state.work["open"].status is WorkStatus.CANCELLED
+    assert cluster.do(TakeOverBranch(SLOW, "again"))["repeat"]
+    cluster.do(TakeBackBranch(SLOW, "it was chance"))
+    for state in (cluster.state, cluster.restored().state):
+        assert queries.champion(state, CONFIG) == digest_of("first")
+        assert {name: state.settings[name].value for name in before} == before
+        assert names(window(state, CONFIG, 1_000)) == ["before"]
+        assert state.branches[SLOW].status is BranchStatus.RUNNING
+        assert queries.champion(state, SLOW) == digest_of("second")
+        assert state.models[digest_of("second")] == ours
+    assert cluster.do(TakeOverBranch(SLOW, "no, it was none"))["champion"] == digest_of("second")
+    assert queries.champion(cluster.state, CONFIG) == digest_of("second")
+
+
+def test_one_that_ran_runs_again_when_its_parent_gives_it_back_and_has_no_end_and_no_reason_for_it():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"))
+    assert cluster.state.branches[SLOW].finished_at_ms
+    cluster.after(5)
+    cluster.do(TakeBackBranch(SLOW, "it was chance"))
+    row = cluster.state.branches[SLOW]
+    assert (row.status, row.finished_at_ms, row.reason) == (BranchStatus.RUNNING, 0, "")
+    assert row.started_at_ms == cluster.state.now_ms
+
+
+def test_what_changed_since_is_not_taken_back():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"), setting(f"config/{CONFIG}", config(weight=5)))
+    cluster.refuses(TakeBackBranch(SLOW, "no"), Code.CONFLICT, "was changed since")
+    assert cluster.state.config(CONFIG).weight == 5
+
+
+def test_changes_that_no_longer_fit_are_not_taken_over():
+    cluster = learning()
+    cluster.do(StartBranches((spec(changes={"selfplay.ahead_games": "2000"}),)))
+    cluster.do(setting(f"config/{CONFIG}", config(training=Training(Stage(TEMPLATE), games_between=3_000))))
+    cluster.refuses(TakeOverBranch(SLOW, "why not"), Code.INVALID, "ahead_games")
+    cluster.refuses(TakeBackBranch(SLOW, "why not"), Code.ILLEGAL_TRANSITION, SLOW)
+    cluster.do(setting(f"config/{CONFIG}", config(steps=(Step("export", Stage(TEMPLATE)),))))
+    export = f"{CONFIG}.export"
+    cluster.do(
+        StartBranches((spec(export, {"steps.export.stage.priority": "7"}),)), setting(f"config/{CONFIG}", config())
+    )
+    assert not cluster.state.config(export).enabled
+    cluster.refuses(TakeOverBranch(export, "why not"), Code.INVALID, "steps")
+
+
+def test_a_control_run_without_a_champion_changes_nothing_when_it_is_taken_over():
+    cluster = learning()
+    before = dict(cluster.state.settings)
+    cluster.do(StartBranches((spec(changes={}, control=True),)), TakeOverBranch(SLOW, "why not"))
+    assert dict(cluster.state.settings) == before
+    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+    cluster.do(TakeBackBranch(SLOW, "why not"))
+    assert queries.champion(cluster.state, CONFIG) == digest_of("first")
+
+
+def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), *trained("c", SLOW), item("w", config=SLOW), item("r", config=SLOW), item("o"))
+    cluster.do(item("x", "export", SLOW, depends_on=("w",)))
+    cluster.do(bound("r", "a"), started("r"))
+    cluster.do(StartGauntlet("t", SLOW, digest_of("c"), participant("first")))
+    cluster.do(EndBranch(SLOW, "completed", "its time is used"))
+    status = {name: str(cluster.state.work[name].status) for name in ("w", "r", "o")}
+    assert status == {"w": "cancelled", "r": "cancelled", "o": "pending"}
+    assert cluster.state.gauntlets["t"].status == "superseded"
+    assert cluster.state.config(SLOW) is None
+    assert cluster.do(EndBranch(SLOW, "cancelled", "again")) == BranchStatus.COMPLETED
+    cluster.refuses(EndBranch(SLOW, "over", "again"), Code.INVALID, "completed")
+
+
+@pytest.mark.parametrize(
+    ("wrong", "said"),
+    [
+        (spec(f"{CONFIG}.x", changes={"training.stage.params": "5"}), "params"),
+        (spec(f"{CONFIG}.x", changes={"weight.x": "5"}), "no field"),
+        (spec("other"), "must begin with"),
+        (spec(f"{CONFIG}.x", version="c" * 64), "no project lists version"),
+        (spec(f"{CONFIG}.taken"), "a config has that name"),
+    ],
+)
+def test_a_branch_that_cannot_be_is_refused_with_the_reason_and_none_of_its_group_starts(wrong, said):
+    cluster = learning()
+    cluster.do(setting(f"config/{CONFIG}.taken", config()))
+    cluster.refuses(StartBranches((spec(), wrong)), Code.INVALID, said)
+
+
+def test_a_branch_of_an_unknown_config_is_refused_by_its_name():
+    learning().refuses(StartBranches((BranchSpec("chess.x", "chess", "x"),)), Code.NOT_FOUND, "config/chess")
+
+
+def test_a_repeat_starts_nothing_and_other_content_is_refused():
+    cluster = learning()
+    start = StartBranches((spec(),))
+    cluster.do(start)
+    assert cluster.do(start)["repeat"]
+    cluster.refuses(StartBranches((spec(changes={}),)), Code.CONFLICT, SLOW)
+    cluster.refuses(StartBranches((spec(f"{CONFIG}.b"), spec(f"{CONFIG}.b"))), Code.INVALID, "one name")
+    cluster.refuses(setting(f"config/{SLOW}", config()), Code.CONFLICT, SLOW)
+
+
+def test_without_a_champion_only_a_branch_that_starts_anew_can_begin():
+    cluster = given(RaiseFeatureLevel(3), setting(f"config/{CONFIG}", config()))
+    cluster.refuses(StartBranches((spec(),)), Code.CONFLICT, "no champion")
+    cluster.do(StartBranches((spec(anew=True),)))
+    assert cluster.state.branches[SLOW].model == ""
+
+
+def test_one_that_is_over_can_still_be_taken_over_and_what_is_alike_stays_as_it_is():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)), EndBranch(SLOW, "completed", "its time is used"))
+    rate = Training(Stage(TEMPLATE, params={"learning_rate": "3e-4"}))
+    cluster.do(setting(f"config/{CONFIG}", config(training=rate)))
+    version = cluster.state.settings[f"config/{CONFIG}"].version
+    assert cluster.do(TakeOverBranch(SLOW, "it learns faster"))["settings"] == []
+    cluster.do(TakeBackBranch(SLOW, "it was chance"))
+    assert cluster.state.settings[f"config/{CONFIG}"].version == version
+    assert cluster.state.branches[SLOW].status is BranchStatus.COMPLETED
+
+
+def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothing():
+    cluster = learning()
+    cluster.do(StartBranches((spec(),)))
+    state = cluster.state
+
+    def spent(worker, games, key):
+        """What a job of eight seconds adds."""
+        before = state.totals[key].spent.machine_ms
+        work = f"{key}-{worker}-{before}"
+        cluster.do(item(work, config=key), claimed(work, worker, configs=(key,)), started(work))
+        cluster.after(8_000).do(completed(work, games))
+        return state.totals[key].spent.machine_ms - before
+
+    assert spent("fast", 100, CONFIG) == 8_000
+    spent("slow", 25, CONFIG)
+    assert spent("slow", 25, SLOW) == 2_000
+    assert spent("unmeasured", 7, SLOW) == 8_000
+    cluster.do(item("e", "evaluation", SLOW), bound("e", "a"), started("e"))
+    cluster.after(8_000, beating=("a",))
+    assert spending.of_job(state, cluster.job("e")) == Spent()

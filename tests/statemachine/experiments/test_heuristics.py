@@ -1,0 +1,55 @@
+"""Weights of a heuristic as players, and which of them are in use."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine.commands.artifacts import AddHolder, DropHolder, RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.plans import EndPlan, StartPlan
+from statemachine.errors import Code
+from statemachine.experiments.heuristics import plan_of, player, weights
+from statemachine.types import Format
+from tests.support.state_machine import CONFIG, Cluster, digest_of, given, node
+
+UPGRADED = (RaiseFeatureLevel(3), node("worker", feature_level=3))
+NEW, NEWER = digest_of("new"), digest_of("newer")
+
+
+def file(digest: str, kind: str = "heuristic", config: str = CONFIG) -> RegisterArtifact:
+    return RegisterArtifact(digest, 100, kind, config, "worker")
+
+
+def meeting(digest: str, opponent: str = "heuristic") -> StartPlan:
+    return StartPlan(plan_of(digest), CONFIG, Format.SEQUENTIAL, (player(digest), opponent), 100)
+
+
+def settle(cluster: Cluster, digest: str, winner: str) -> None:
+    cluster.do(file(digest), meeting(digest), EndPlan(plan_of(digest), "completed", winner=winner))
+
+
+@pytest.mark.parametrize(
+    ("known", "code"),
+    [(file(NEW, "report"), Code.NOT_FOUND), (file(NEW, config="hex8_3p"), Code.INVALID), (file(NEWER), Code.NOT_FOUND)],
+)
+def test_only_a_file_of_weights_for_the_config_is_a_player(known: RegisterArtifact, code: Code):
+    given(*UPGRADED, known).refuses(meeting(NEW), code)
+
+
+def test_weights_are_players_once_every_node_knows_that():
+    given(node("worker"), file(NEW)).refuses(meeting(NEW), Code.NOT_FOUND)
+
+
+def test_the_newest_weights_that_won_and_can_be_had_are_in_use():
+    cluster = given(*UPGRADED)
+    assert weights(cluster.state, CONFIG) == ""
+    settle(cluster, NEW, player(NEW))
+    assert weights(cluster.state, CONFIG) == NEW
+    cluster.do(file(NEWER))
+    assert weights(cluster.state, CONFIG) == NEW, "nobody has tested the newer ones"
+    cluster.do(meeting(NEWER, player(NEW)), EndPlan(plan_of(NEWER), "completed", winner=player(NEW)))
+    assert weights(cluster.state, CONFIG) == NEW, "the newer ones lost"
+    cluster.do(DropHolder(NEW, "worker"))
+    assert weights(cluster.state, CONFIG) == ""
+    cluster.do(AddHolder(NEW, "worker"))
+    assert weights(cluster.state, CONFIG) == NEW

@@ -1,0 +1,156 @@
+"""Populations: what starts them, what a round changes, and from what their members learn."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine import queries
+from statemachine.accounting import spending
+from statemachine.commands.branches import BranchSpec, EndBranch, StartBranches, TakeOverBranch
+from statemachine.commands.gauntlets import StartGauntlet
+from statemachine.commands.populations import ROUNDS, EndRound, Round, StartPopulation
+from statemachine.errors import Code
+from statemachine.schema.branches import BranchStatus
+from statemachine.schema.models import ModelStatus
+from statemachine.schema.work import WorkStatus
+from statemachine.work.window import learnt_from, window
+from tests.statemachine.experiments.test_branches import RATE, learning, names, played, promoted, spec
+from tests.support.state_machine import CONFIG, Cluster, bound, digest_of, failed, item, participant, started, trained
+
+NAME = f"{CONFIG}.p"
+WEAK, STRONG, THIRD = (f"{NAME}-{n}" for n in (1, 2, 3))
+MEMBERS = tuple(BranchSpec(one, CONFIG, "p", {RATE: '"3e-4"'}, shares_games=True) for one in (WEAK, STRONG, THIRD))
+START = StartPopulation(MEMBERS, {RATE: "1e-4..1e-2,log"}, 9, 7)
+FASTER = {RATE: '"6e-4"'}
+
+
+def population() -> Cluster:
+    cluster = learning()
+    cluster.do(START)
+    return cluster
+
+
+def restart(number: int = 1, weakest: str = WEAK, strongest: str = STRONG, **changes: str) -> EndRound:
+    elo = {weakest: (-90, 30), strongest: (90, 30)}
+    return EndRound(NAME, Round(number, elo, weakest, strongest, changes or FASTER))
+
+
+def test_all_members_start_together_and_the_same_command_again_changes_nothing():
+    cluster = population()
+    assert [cluster.state.config(one.branch).training.stage.params["learning_rate"] for one in MEMBERS] == ["3e-4"] * 3
+    assert cluster.do(START)["repeat"]
+    cluster.refuses(replace(START, seed=8), Code.CONFLICT, NAME)
+
+
+def test_a_member_learns_from_the_games_of_all_and_counts_them():
+    cluster = population()
+    cluster.do(*played("x", key=WEAK), *played("y", 30, key=STRONG), *played("parents"))
+    assert names(window(cluster.state, WEAK, 1_000)) == ["before", "x", "y"]
+    assert [learnt_from(cluster.state, key).games_behind for key in (WEAK, STRONG, THIRD, CONFIG)] == [
+        50,
+        50,
+        50,
+        20,
+    ]
+    assert learnt_from(cluster.state, "chess") is None
+
+
+def test_members_share_the_new_games_where_trainings_take_most_of_the_machines():
+    cluster = population()
+    cluster.do(*played("x", 60, key=WEAK))
+    assert learnt_from(cluster.state, STRONG).new_games == 70, "10 are those of the parent"
+    cluster.do(item("t", "training", WEAK), bound("t", "a"), started("t"))
+    cluster.after(8_000, beating=("a",))
+    cluster.do(failed("t"))
+    found = learnt_from(cluster.state, STRONG)
+    assert (found.new_games, found.games_behind) == (70 // 3, 70)
+    cluster.do(EndBranch(THIRD, "cancelled", "test"))
+    assert learnt_from(cluster.state, STRONG).new_games == 70 // 2
+
+
+def test_jobs_that_run_count_as_machine_time_of_their_member():
+    cluster = population()
+    cluster.do(item("w", config=WEAK), bound("w", "a"), started("w"), item("o"), bound("o", "a"), started("o"))
+    cluster.after(8_000, beating=("a",))
+    spent = spending.until_now(cluster.state, [WEAK, STRONG, "chess"])
+    begun = cluster.state.branches[WEAK].start.machine_ms
+    assert [spent[key].machine_ms - begun for key in (WEAK, STRONG)] == [8_000, 0]
+    assert spent["chess"].machine_ms == 0
+
+
+def test_the_weakest_goes_on_from_the_champion_of_the_strongest_with_nothing_left_of_its_own():
+    cluster = population()
+    cluster.do(*promoted("w", "first", WEAK), *promoted("s", "first", STRONG), *trained("new", WEAK))
+    cluster.do(item("open", config=WEAK), StartGauntlet("t", WEAK, digest_of("new"), participant("w")))
+    assert cluster.do(restart())
+    for state in (cluster.state, cluster.restored().state):
+        assert queries.champion(state, WEAK) == queries.champion(state, STRONG) == digest_of("s")
+        assert state.models[digest_of("w")].status is ModelStatus.FORMER
+        assert state.models[digest_of("new")].status is ModelStatus.REJECTED
+        assert state.work["open"].status is WorkStatus.CANCELLED
+        assert state.config(WEAK).training.stage.params["learning_rate"] == "6e-4"
+        assert state.branches[WEAK].since > state.models[digest_of("new")].seq
+    cluster.do(*promoted("w2", "s", WEAK))
+    assert queries.champion(cluster.state, STRONG) == digest_of("s")
+
+
+def test_one_that_failed_runs_again_and_goes_on_from_the_strongest():
+    cluster = population()
+    cluster.do(*promoted("s", "first", STRONG), EndBranch(WEAK, "failed", "no such rate"))
+    cluster.after(5)
+    cluster.do(restart())
+    row = cluster.state.branches[WEAK]
+    assert (row.status, row.reason, row.finished_at_ms) == (BranchStatus.RUNNING, "", 0)
+    assert (row.started_at_ms, row.spec.changes) == (cluster.state.now_ms, FASTER)
+    assert queries.champion(cluster.state, WEAK) == digest_of("s")
+
+
+def test_a_round_counts_once_and_the_last_one_ends_the_population():
+    cluster = population()
+    cluster.do(restart(3))
+    assert cluster.do(restart(3, STRONG, WEAK)) is False
+    assert cluster.do(restart(2, STRONG, WEAK)) is False
+    assert [one.number for one in cluster.state.populations[NAME].rounds] == [3]
+    assert not cluster.state.populations[NAME].is_over
+    assert cluster.state.populations[NAME].plan(4) == f"{NAME}-round-4"
+    cluster.do(EndRound(NAME, Round(ROUNDS)))
+    assert cluster.state.populations[NAME].is_over
+
+
+def test_who_does_not_run_in_the_population_takes_no_part_in_a_round():
+    cluster = population()
+    cluster.do(StartBranches((spec(),)), EndBranch(THIRD, "cancelled", "test"))
+    cluster.refuses(restart(weakest=THIRD), Code.CONFLICT, THIRD)
+    cluster.refuses(restart(strongest=f"{CONFIG}.slow"), Code.CONFLICT, "slow")
+    cluster.refuses(restart(initial="1"), Code.INVALID, "initial")
+    cluster.refuses(EndRound("nobody", Round(1)), Code.NOT_FOUND, "nobody")
+    assert cluster.state.populations[NAME].rounds == ()
+
+
+def test_a_member_can_be_taken_over_like_any_branch():
+    cluster = population()
+    cluster.do(*promoted("s", "first", STRONG), restart(), TakeOverBranch(STRONG, "it is the strongest"))
+    assert queries.champion(cluster.state, CONFIG) == digest_of("s")
+    assert cluster.state.config(CONFIG).training.stage.params["learning_rate"] == "3e-4"
+
+
+@pytest.mark.parametrize(
+    ("wrong", "said"),
+    [
+        (replace(MEMBERS[2], group="q"), "another config or group"),
+        (replace(MEMBERS[2], machine_ms=9), "machine time of its own"),
+        (replace(MEMBERS[2], changes={}), "lacks what varies"),
+        (replace(MEMBERS[2], branch=STRONG), "one name"),
+    ],
+)
+def test_a_population_that_cannot_be_is_refused_and_no_member_starts(wrong: BranchSpec, said: str):
+    cluster = learning()
+    cluster.refuses(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID, said)
+
+
+def test_a_population_has_a_group_of_its_own():
+    cluster = learning()
+    cluster.do(StartBranches((spec(f"{CONFIG}.other", group="p"),)))
+    cluster.refuses(START, Code.CONFLICT, "'p'")
+    population().refuses(StartBranches((spec(f"{CONFIG}.other", group="p"),)), Code.INVALID, "is a population")

@@ -1,0 +1,147 @@
+"""Searches: one generation of candidates at a time, each value counted once."""
+
+from __future__ import annotations
+
+import pytest
+
+from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
+from statemachine.errors import Code
+from statemachine.experiments.searches import FAILED, evaluation_name, named
+from statemachine.types import Dimension
+from tests.support.state_machine import Cluster, bound, completed, given, item, node, pairs, template
+
+RATE = Dimension("rate", "0.001", "1", log=True)
+ENGINE = Dimension("engine", choices=("a", "b"))
+
+
+def search(*space: Dimension, **more: object) -> StartSearch:
+    return StartSearch(search="s", space=space or (RATE, ENGINE), **more)  # type: ignore[arg-type]
+
+
+def generation(number: int, *rates: str) -> BeginGeneration:
+    return BeginGeneration("s", number, tuple((rate, "a") for rate in rates), f"state {number}")
+
+
+def tell(candidate: int, value: str = "", failure: str = "", at: int = 1) -> TellCandidate:
+    return TellCandidate("s", at, candidate, value, failure, source="here")
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return given(search(), generation(1, "0.1", "0.2"))
+
+
+def test_a_search_keeps_its_best_candidate_and_where_its_value_comes_from(cluster: Cluster):
+    cluster.do(tell(1, "10"), tell(0, "9.5"), generation(2, "0.3", "0.4"), tell(0, "11", at=2))
+    row = cluster.state.searches["s"]
+    assert (row.best.value, row.best.candidate, row.best.generation, row.best.source) == (
+        "9.5",
+        ("0.1", "a"),
+        1,
+        "here",
+    )
+    assert (row.generation, row.evaluations, row.values, row.optimizer) == (2, 3, ("11", ""), "state 2")
+
+
+def test_a_search_may_look_for_the_highest_value():
+    cluster = given(search(maximize=True), generation(1, "0.1", "0.2"), tell(0, "-3"), tell(1, "1e-3"))
+    assert cluster.state.searches["s"].best.value == "1e-3"
+
+
+def test_a_value_counts_once(cluster: Cluster):
+    cluster.do(tell(0, "1"))
+    assert cluster.do(tell(0, "1")) == {"search": "s", "best": "1", "repeat": True}
+    assert cluster.state.searches["s"].evaluations == 1
+    cluster.refuses(tell(0, "2"), Code.CONFLICT, "has the value 1 already")
+    cluster.refuses(tell(2, "2"), Code.CONFLICT, "candidates 0 to 1")
+    cluster.refuses(tell(0, "2", at=2), Code.CONFLICT, "generation 1")
+    cluster.refuses(tell(1), Code.INVALID, "either a value or a failure")
+    cluster.refuses(tell(1, "1", "it broke"), Code.INVALID, "either a value or a failure")
+
+
+def test_nothing_is_told_before_there_are_candidates():
+    given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "none is known yet")
+
+
+def test_a_failed_candidate_has_no_value_and_says_why(cluster: Cluster):
+    assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": ""}
+    assert cluster.do(tell(0, failure="it broke")) == {"search": "s", "best": "", "repeat": True}
+    cluster.do(tell(1, "4"))
+    row = cluster.state.searches["s"]
+    assert (row.values, row.failures, row.evaluations, row.reason) == ((FAILED, "4"), 1, 1, "it broke")
+
+
+def test_generations_follow_each_other(cluster: Cluster):
+    cluster.refuses(generation(1, "0.1"), Code.CONFLICT, "in generation 1")
+    cluster.refuses(generation(3, "0.1"), Code.CONFLICT, "in generation 1")
+    cluster.refuses(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, "has not 2 parameters")
+
+
+def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: Cluster):
+    first, second = (evaluation_name("s", 1, number) for number in (0, 1))
+    cluster.do(node("a"), item(first, "search"), item(second, "search"), bound(second, "a"), generation(2, "0.1", "1"))
+    assert (cluster.status(first), cluster.status(second)) == ("cancelled", "cancelled")
+    late = evaluation_name("s", 2, 1)
+    cluster.do(item(late, "search"), tell(0, "1", at=2), EndSearch("s", "cancelled", "enough"))
+    assert cluster.status(late) == "cancelled"
+
+
+def test_a_search_ends_once_and_keeps_its_best(cluster: Cluster):
+    cluster.refuses(EndSearch("s", "running", ""), Code.INVALID, "'running'")
+    cluster.refuses(EndSearch("s", "lost", ""), Code.INVALID, "'lost'")
+    cluster.do(tell(0, "3"))
+    assert cluster.do(EndSearch("s", "completed", "done")) == cluster.do(EndSearch("s", "completed", "again"))
+    row = cluster.state.searches["s"]
+    assert (row.status, row.reason, row.best.value, row.optimizer) == ("completed", "done", "3", "")
+    cluster.refuses(EndSearch("s", "cancelled", ""), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.refuses(tell(1, "1"), Code.ILLEGAL_TRANSITION, "completed")
+    cluster.refuses(generation(2, "1"), Code.ILLEGAL_TRANSITION, "completed")
+
+
+def test_a_search_that_ends_before_its_first_value_has_no_best():
+    cluster = given(search(), EndSearch("s", "cancelled", "a mistake"))
+    assert cluster.state.searches["s"].best is None
+
+
+def test_the_same_search_is_started_once(cluster: Cluster):
+    assert cluster.do(search()) == {"search": "s", "status": "running", "repeat": True}
+    cluster.refuses(search(RATE), Code.CONFLICT, "other content")
+
+
+@pytest.mark.parametrize(
+    ("space", "words"),
+    [
+        ((RATE, RATE), "same name"),
+        ((Dimension("x", "1", "1"),), "low must be below high"),
+        ((Dimension("x", "0", "1", log=True),), "must be above 0"),
+        ((Dimension("x", "0", "1.5", integer=True),), "is an integer"),
+        ((Dimension("x", "0.5", "2", integer=True),), "is an integer"),
+        ((Dimension("x", "0", "1", start="2"),), "starts at 2"),
+        ((Dimension("x", choices=("a",)),), "two different choices"),
+        ((Dimension("x", choices=("a", "a")),), "two different choices"),
+        ((Dimension("x", "0", "1", choices=("a", "b")),), "no bounds"),
+    ],
+)
+def test_a_space_that_makes_no_sense_is_refused_with_the_name_of_the_parameter(space, words):
+    given(node("a")).refuses(search(*space), Code.INVALID, "'s'", words)
+
+
+def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
+    cluster = given(template())
+    cluster.refuses(search(evaluation=item("w")), Code.INVALID, "measure")
+    cluster.refuses(search(evaluation=item("w", template="x"), measure="loss"), Code.INVALID, "template/x")
+    cluster.refuses(search(population=3), Code.INVALID, "too small")
+    many = tuple(Dimension(f"x{n}", "0", "1") for n in range(64))
+    cluster.refuses(search(*many, population=50, spare=20), Code.INVALID, "more than 4000 numbers")
+    cluster.do(search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss"))
+
+
+def test_games_that_evaluate_a_candidate_count_for_no_player(cluster: Cluster):
+    name = evaluation_name("s", 1, 0)
+    cluster.do(node("a"), item(name, "evaluation"), bound(name, "a"))
+    cluster.do(completed(name, match=pairs("tuned", "random", 3)))
+    assert (cluster.status(name), cluster.state.matches, cluster.state.totals) == ("completed", {}, {})
+
+
+def test_a_candidate_has_its_parameters_by_name() -> None:
+    assert named(search(), ("0.1", "a")) == {"rate": "0.1", "engine": "a"}

@@ -1,0 +1,144 @@
+"""Where models come from: what is kept of their trainings, and how much."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from statemachine.commands.artifacts import RegisterArtifact
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.work import AddWork2
+from statemachine.models import lineage
+from statemachine.schema.models import Source
+from statemachine.settings import Retention
+from statemachine.settings.projects import COMMIT, ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.types import Input, Output, Take
+from tests.support.state_machine import (
+    CONFIG,
+    TEMPLATE,
+    bound,
+    completed,
+    digest_of,
+    files,
+    given,
+    item,
+    learnt,
+    model_file,
+    node,
+    played,
+    project,
+    setting,
+    started,
+    trained,
+)
+
+OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40, clean=digit == "a") for digit in "ab")
+
+OTHER = ProjectVersion("c" * 64)
+
+
+def learns(name, *games, init="", **told):
+    """Steps that train a model on files."""
+    inputs = (*files(*games), *((Input("init", digest_of(init)),) if init else ()))
+    return learnt(item(f"train-{name}", "training", inputs=inputs, params={"steps": "9"}), name, **told)
+
+
+def fleet(level=3, **template):
+    cluster = given(RaiseFeatureLevel(level), node("a", slots=9))
+    return cluster.when(setting(f"template/{TEMPLATE}", Template(("run",), **template)))
+
+
+def test_a_model_knows_the_code_the_parameters_the_games_and_the_machine_that_made_it():
+    cluster = fleet(project="othello", defaults={"steps": "5", "rate": "0.1"})
+    cluster.do(setting("project/another", ProjectVersions((OTHER,), selected=OTHER.digest)))
+    cluster.do(project(OLD, NEW), *trained("first"), *played("g1", 10, "first"))
+    cluster.do(project(NEW, OLD), *played("g2", 30, "first"))
+    cluster.after(6_000).do(*played("g3", 5), *learns("second", "g1", "g2", "g3", init="first"))
+    row = cluster.state.derivations[digest_of("second")]
+    assert (row.template, row.params) == (TEMPLATE, {"steps": "9", "rate": "0.1"})
+    assert (row.version, row.commit) == (NEW.digest, f"{NEW.commit}-dirty")
+    assert (row.node, row.device) == ("a", "cpu")
+    window = row.window
+    assert (window.files, window.games, window.newest_ms - window.oldest_ms) == (3, 45, 6_000)
+    assert window.models == (Source(digest_of("first"), 40), Source("", 5))
+    assert window.versions == (Source(NEW.digest, 35, f"{NEW.commit}-dirty"), Source(OLD.digest, 10, OLD.commit))
+
+
+def test_it_is_kept_when_the_item_and_its_jobs_are_deleted():
+    cluster = fleet()
+    cluster.do(setting("retention", Retention(work_ms=60_000)), *played("g", 10), *learns("m", "g"))
+    before = lineage.of_model(cluster.state, digest_of("m"))
+    cluster.after(120_000)
+    assert not cluster.state.work
+    assert lineage.of_model(cluster.restored().state, digest_of("m")) == before
+
+
+def test_games_are_followed_through_the_steps_before_a_training_and_so_is_their_machine_time():
+    cluster = fleet()
+    cluster.do(*played("g", 10), RegisterArtifact(digest_of("openings"), 5, "book", CONFIG, "a"))
+    inputs = (Input("book", digest_of("openings")), *files("g"))
+    cluster.do(item("export", "export", inputs=inputs))
+    cluster.do(bound("export", "a"), started("export"))
+    cluster.after(4_000, beating=("a",))
+    data = Output("data.npz", digest_of("data"), 5, "data")
+    cluster.do(completed("export", counts={}, outputs=(data,)))
+    cluster.do(
+        AddWork2("t", "training", CONFIG, template=TEMPLATE, depends_on=("export",), takes=(Take("data", "export"),))
+    )
+    cluster.do(bound("t", "a"), completed("t", counts={}, outputs=(model_file("m"),)))
+    row = cluster.state.derivations[digest_of("m")]
+    assert row.window.games == 10
+    assert row.cost.machine_ms == 4_000
+
+
+def test_a_window_of_many_files_models_and_versions_takes_little_room():
+    cluster = fleet()
+    many = 3 * lineage.MAX_SOURCES
+    for n in range(many):
+        cluster.do(*trained(f"m{n}"), *played(f"g{n}", n + 1, f"m{n}", metrics={COMMIT: f"{n:040x}"}))
+    cluster.do(*learns("last", *(f"g{n}" for n in range(many)), metrics={"note": "x"}))
+    row = cluster.state.derivations[digest_of("last")]
+    assert (row.window.files, row.window.games) == (many, sum(range(many + 1)))
+    for sources in (row.window.models, row.window.versions):
+        assert len(sources) == lineage.MAX_SOURCES + 1
+        assert sum(source.games for source in sources) == row.window.games
+        assert sources[-1].name == lineage.OTHERS
+    assert len(msgspec.msgpack.encode(row)) < 8_000
+
+
+def test_files_of_a_node_have_the_commit_that_was_checked_out_there():
+    cluster = fleet()
+    cluster.do(*played("g1", 10, metrics={COMMIT: "c" * 40}), *played("g2", 5, metrics={COMMIT: "d" * 40 + "-dirty"}))
+    cluster.do(*learns("m", "g1", "g2", metrics={COMMIT: "e" * 40}))
+    row = cluster.state.derivations[digest_of("m")]
+    assert (row.version, row.commit) == ("e" * 40, "e" * 40)
+    assert [(one.name, one.commit) for one in row.window.versions] == [(v, v) for v in ("c" * 40, "d" * 40 + "-dirty")]
+
+
+def test_programs_that_come_with_a_node_are_those_of_its_release():
+    cluster = given(RaiseFeatureLevel(3), node("a", release="0.3.0"))
+    argv = ("{python}", "-m", "executors.workloads.training")
+    cluster.do(setting(f"template/{TEMPLATE}", Template(argv)), *played("g", 10), *learns("m", "g"))
+    row = cluster.state.derivations[digest_of("m")]
+    assert row.version == row.window.versions[0].name == "release 0.3.0"
+
+
+def test_a_cluster_below_the_level_writes_nothing_new_and_still_tells_what_its_rows_say():
+    cluster = fleet(level=2)
+    cluster.do(*played("g", 10, metrics={COMMIT: "c" * 40}), *learns("m", "g"))
+    assert not cluster.state.derivations
+    assert cluster.state.artifacts[digest_of("g")].version is msgspec.UNSET
+    assert lineage.of_model(cluster.state, digest_of("m")).window.games == 10
+
+
+@pytest.mark.parametrize("again", [False, True])
+def test_nothing_is_said_of_a_model_from_elsewhere_or_of_another_item_with_the_same_id(again):
+    cluster = fleet(level=2)
+    cluster.do(setting("retention", Retention(work_ms=60_000)), *learns("m"))
+    cluster.after(120_000, beating=("a",))
+    if again:
+        cluster.do(item("train-m", "training"), bound("train-m", "a"))
+    cluster.do(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"))
+    assert lineage.of_model(cluster.state, digest_of("m")) is None
+    assert lineage.of_model(cluster.state, digest_of("brought")) is None

@@ -1,0 +1,102 @@
+"""Work that takes the files of other work: it waits for them, gets them once, and says what was not made."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.work import AddWork, AddWork2, CancelWork, RetryWork
+from statemachine.errors import Code
+from statemachine.settings.codec import decode, encode
+from statemachine.settings.game_configs import Step
+from statemachine.types import Input, Take
+from tests.statemachine.invariants import check_indexes, check_rows
+from tests.support.state_machine import (
+    CONFIG,
+    Cluster,
+    claimable,
+    claimed,
+    completed,
+    digest_of,
+    game_config,
+    games_file,
+    given,
+    template,
+)
+
+EXPORT = AddWork2("export", "export", CONFIG, depends_on=("play",), takes=(Take("games", "play", "g.npz"),))
+
+
+def done(work: str, work_type: str = "selfplay") -> tuple:
+    return claimed(f"c-{work}", work_types=(work_type,)), completed(work, outputs=(games_file("g", 10),))
+
+
+def check(cluster: Cluster) -> None:
+    check_rows(cluster.state)
+    check_indexes(cluster.state)
+
+
+def test_an_item_gets_the_file_of_another_when_that_completes():
+    cluster = given(claimable("play"), EXPORT)
+    assert cluster.state.work["export"].spec.inputs == ()
+    cluster.do(*done("play"))
+    assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
+    assert cluster.state.index.readers == {digest_of("g"): 1}
+    check(cluster)
+    check(cluster.restored())
+    assert cluster.do(replace(EXPORT, at_ms=7)) == {"work": "export", "status": "pending", "repeat": True}
+    cluster.refuses(replace(EXPORT, priority=51), Code.CONFLICT, "'export'")
+
+
+def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_first_one():
+    cluster = given(claimable("play"), *done("play"))
+    takes = (Take("a", "play"), Take("b", "play", "games"))
+    cluster.do(AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),)))
+    assert [i.name for i in cluster.state.work["x"].spec.inputs] == ["c", "a", "b"]
+    cluster.refuses(
+        replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play' made no model", "it made g.npz"
+    )
+    check(cluster)
+
+
+def test_an_item_whose_file_was_not_made_is_cancelled_with_the_reason():
+    cluster = given(claimable("play"), replace(EXPORT, takes=(Take("m", "play", "model"),)), *done("play"))
+    row = cluster.state.work["export"]
+    assert (row.status, row.reason) == ("cancelled", "'play' made no model, which 'export' takes; it made g.npz")
+    cluster.refuses(RetryWork("export"), Code.INVALID, "made no model")
+
+
+def test_a_retried_item_gets_what_was_made_meanwhile():
+    cluster = given(claimable("play"), EXPORT, CancelWork("export"), *done("play"))
+    assert cluster.state.work["export"].spec.inputs == ()
+    cluster.do(RetryWork("export"))
+    assert cluster.state.work["export"].spec.inputs == (Input("games", digest_of("g")),)
+    check(cluster)
+
+
+def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order():
+    queued = (claimable("play"), EXPORT, replace(EXPORT, work="second"))
+    cluster = given(RaiseFeatureLevel(3), *queued, CancelWork("export"), RetryWork("export"))
+    twin = cluster.restored()
+    for replica in (cluster, twin):
+        replica.do(*done("play"))
+    assert cluster.machine.chain == twin.machine.chain
+
+
+def test_what_is_taken_is_depended_on_and_has_a_name_of_its_own():
+    cluster = given(claimable("play"))
+    cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "does not depend on it")
+    cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "two inputs of one name")
+    assert AddWork.__struct_fields__ == AddWork2.__struct_fields__[:-1]
+
+
+@pytest.mark.parametrize(
+    ("names", "words"), [(("export", "training"), "a stage of every config"), (("a", "a"), "two of its steps")]
+)
+def test_the_steps_of_a_config_have_names_of_their_own(names: tuple[str, ...], words: str):
+    cluster = given(template(), game_config())
+    config = cluster.state.configs()[CONFIG]
+    steps = tuple(Step(name, config.initial) for name in names)
+    with pytest.raises(ValueError, match=words):
+        decode(f"config/{CONFIG}", encode(replace(config, steps=steps)))

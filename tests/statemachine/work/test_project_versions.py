@@ -1,0 +1,114 @@
+"""Versions of a project: which one a job runs, what its files remember, and what is refused."""
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from statemachine import queries
+from statemachine.artifacts import replication
+from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact, ReleaseHolder
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import RecordHeartbeats
+from statemachine.errors import Code
+from statemachine.settings import Artifacts
+from statemachine.settings import codec as settings_codec
+from statemachine.settings.projects import ProjectVersion, ProjectVersions
+from statemachine.settings.templates import Template
+from statemachine.types import Beat
+from statemachine.work.project_versions import LISTED, PROJECT, in_use, with_version
+from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
+
+OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")
+BOTH = ProjectVersions((OLD, NEW), selected=OLD.digest)
+PROGRAM = Template(("play",), project="othello")
+
+
+def test_a_job_keeps_the_version_that_was_selected_when_it_was_granted_and_its_files_name_it():
+    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
+    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
+    cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), item("w2"), bound("w2", "a"))
+    first, second = queries.assignments(cluster.state, "a")
+    assert (first.version, second.version) == (OLD, NEW)
+    assert first.packed is not None
+    assert first.packed.digest == OLD.digest
+    file = games_file("g", 10)
+    cluster.do(completed("w1", outputs=(file,)))
+    assert cluster.state.artifacts[file.digest].version == OLD.digest
+
+
+def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
+    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
+    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"))
+    cluster.do(RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),)))
+    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "its build failed")
+    cluster.do(node("b"), item("w2"), bound("w2", "b"))
+    cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), bound("w1", "a"))
+    assert cluster.job("w1").version == NEW.digest
+
+
+@pytest.mark.parametrize("template", [Template(("play",)), PROGRAM])
+def test_a_job_without_a_known_project_has_no_version(template):
+    cluster = given(RaiseFeatureLevel(3), node("a"), setting(f"template/{TEMPLATE}", template), item("w1"))
+    cluster.do(bound("w1", "a"))
+    [found] = queries.assignments(cluster.state, "a")
+    assert found.job.version is UNSET
+    assert found.version is found.packed is None
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "why"),
+    [
+        ("project/othello", replace(BOTH, selected="c" * 64), "none of its versions"),
+        ("template/play", replace(PROGRAM, tree="/opt/othello"), "from one of them"),
+    ],
+)
+def test_what_contradicts_itself_is_refused(name, value, why):
+    with pytest.raises(ValueError, match=why):
+        settings_codec.decode(name, settings_codec.encode(value))
+
+
+def test_versions_wait_for_their_feature_level():
+    cluster = given(RaiseFeatureLevel(2))
+    for one in (setting("project/othello", BOTH), setting("template/play", PROGRAM)):
+        cluster.refuses(one, Code.INVALID)
+
+
+def test_a_version_is_called_by_its_digest_and_commit():
+    assert OLD.title == f"{'a' * 12} of commit {'a' * 10}"
+    assert replace(OLD, clean=False).title == f"{OLD.title}-dirty"
+    assert replace(OLD, commit="", clean=False).title == "a" * 12
+
+
+def test_the_oldest_versions_leave_the_list_but_none_that_is_used():
+    project, used = ProjectVersions((OLD,), selected=OLD.digest), {OLD.digest}
+    made = [ProjectVersion(f"{number:064x}") for number in range(LISTED + 2)]
+    for one in made:
+        project = with_version(project, one, used)
+        assert project.selected == one.digest
+    assert project.versions == (OLD, *made[3:])
+    again = with_version(project, replace(made[5], commit="c"), set(project.versions))
+    assert [one.digest for one in again.versions[-2:]] == [made[-1].digest, made[5].digest]
+    assert len(again.versions) == LISTED
+    back = with_version(replace(project, selected=made[3].digest), NEW, used)
+    assert back.versions[:3] == (OLD, made[3], made[5])
+
+
+def test_versions_of_jobs_that_are_not_over_are_used():
+    cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
+    cluster.do(item("w0"), bound("w0", "a"))
+    assert in_use(cluster.state) == set()
+    cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"), bound("w1", "a"))
+    assert in_use(cluster.state) == {OLD.digest}
+    cluster.do(completed("w1"))
+    assert in_use(cluster.state) == set()
+
+
+def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
+    cluster = given(RaiseFeatureLevel(3), *(node(name, labels=("storage",)) for name in "abc"))
+    cluster.do(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), setting("project/othello", BOTH))
+    cluster.refuses(ForgetArtifact(OLD.digest), Code.CONFLICT, "a version of a project")
+    assert len(replication.plan_copies(cluster.state).copies) == 1
+    cluster.do(AddHolder(OLD.digest, "b"))
+    cluster.refuses(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, "2 are wanted")
+    cluster.do(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
+    cluster.do(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))
