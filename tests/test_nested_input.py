@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from executors.agent import shown_games
+from executors.agent.interactive import show
 from executors.engines import positions
 from executors.engines import protocol as engine_protocol
 from executors.game_records import counting, duplicates
@@ -93,5 +93,5 @@ def test_a_show_program_whose_log_was_truncated_is_reported_as_printing_too_much
         "while os.fstat(1).st_size: time.sleep(0.01)"  # until the shim has truncated the log
     )
     (games := tmp_path / "games").touch()
-    with pytest.raises(shown_games.NotShown, match=f"{positions.MAX_BYTES >> 20} MiB"):
-        shown_games.run(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)
+    with pytest.raises(show.NotShown, match=f"{positions.MAX_BYTES >> 20} MiB"):
+        show.run(tmp_path / "place", Template(("{python}", "-c", script)), games, "hex8_2p", 1)

@@ -29,28 +29,28 @@ from typing import Any
 import httpx
 from msgspec.structs import replace
 
+from executors.agent.artifacts.replication import GatewayStorage
+from executors.agent.artifacts.service import StorageService
 from executors.agent.clones import check_data_directory
 from executors.agent.context import AgentContext, AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused, Heartbeat, SendHeartbeat
-from executors.agent.job_runners import JobRunners
 from executors.agent.node_facts import NodeFacts
 from executors.agent.node_programs import TOLD_LEVEL, NodePrograms
 from executors.agent.project_builds import ProjectBuilds
 from executors.agent.reconcile import Action, ActionKind, Phase, StartLimits, plan, view_of
-from executors.agent.replicate import GatewayStorage
+from executors.agent.runner.job_runners import JobRunners
+from executors.agent.runner.steps.losses import keep_losses
 from executors.agent.self_check import SelfCheck
-from executors.agent.service import StorageService
 from executors.agent.state_db import StateDb, StateDbError
-from executors.agent.steps.losses import keep_losses
 from executors.drivers.base import Driver
 from executors.drivers.local import LocalDriver
 from executors.jobs import secrets_file
 from executors.jobs.logs import Logs
 from executors.machine import host
-from executors.machine.gpu_driver import NvmlScanner, Scanner, TimeLimitedScanner
-from executors.machine.gpu_grant import GrantedGpus
+from executors.machine.gpu.grant import GrantedGpus
+from executors.machine.gpu.idle import IdleGpus
+from executors.machine.gpu.nvml import NvmlScanner, Scanner, TimeLimitedScanner
 from executors.machine.host import Clock
-from executors.machine.idle_gpus import IdleGpus
 from executors.storage.fetch import ObjectStore, Transfers
 from executors.storage.limits import RateLimiter
 from executors.storage.ownership import StoreOwnership

@@ -14,7 +14,7 @@ from executors.agent.project_builds import ProjectBuilds
 from executors.agent.state_db import StateDb, StateDbError
 from executors.drivers.base import Driver
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_grant import GpuGrant
+from executors.machine.gpu.grant import GpuGrant
 from executors.machine.host import GIB, Clock
 from executors.machine.preemption_notice import PreemptionNotice
 from executors.storage.fetch import FetchTimeouts, Transfers

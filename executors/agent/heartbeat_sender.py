@@ -15,7 +15,7 @@ from itertools import islice
 from executors.agent.clones import AgentRefused as AgentRefused
 from executors.agent.clones import wait_for_predecessor
 from executors.agent.context import AgentContext
-from executors.agent.job_runner import JobRunner
+from executors.agent.runner.job_runner import JobRunner
 from executors.backoff import Backoff
 from executors.threads import on_thread
 from statemachine.commands.peers import JoinPeer

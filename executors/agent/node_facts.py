@@ -16,9 +16,10 @@ from msgspec.structs import replace
 from executors.agent.context import AgentContext
 from executors.jobs.job_dir import sweep_checkpoints
 from executors.jobs.logs import Logs
-from executors.machine import gpu_health, host
-from executors.machine.gpu_driver import GpuReading, Scan, Scanner
-from executors.machine.gpu_health import SuspectGpus, Telemetry, devices_to_blame
+from executors.machine import host
+from executors.machine.gpu import health
+from executors.machine.gpu.health import SuspectGpus, Telemetry, devices_to_blame
+from executors.machine.gpu.nvml import GpuReading, Scan, Scanner
 from statemachine.commands.peers import DrainGpu
 from statemachine.replica import ReplicaError
 from statemachine.types import Gpu, MachineLoad, PeerFacts
@@ -63,7 +64,7 @@ class NodeFacts:
         #: memory in use while no job of ours had the GPU
         self._idle_bytes: dict[str, int] = {}
         #: None: the pids of the driver are those of this process's namespace
-        self._foreign_programs = gpu_health.ForeignPrograms() if gpu_health.in_container() else None
+        self._foreign_programs = health.ForeignPrograms() if health.in_container() else None
         #: GPUs whose memory is not free since their job ended, and when that was
         self._settling: dict[str, float] = {}
         #: those of them whose time was over when the last scan began; only a scan can show that memory is not free
@@ -125,7 +126,7 @@ class NodeFacts:
         not_ready = self._low_disk.partition(":")[0]
         self._measure_load()
         step = max(self._base.disk_bytes // 50, host.GIB)
-        self._disk_free_bytes = gpu_health.round_to_step(self._disk_free_bytes, floor.above(disks[0]), step, up=False)
+        self._disk_free_bytes = health.round_to_step(self._disk_free_bytes, floor.above(disks[0]), step, up=False)
         return replace(
             self._base,
             gpus=tuple(self._with_fault(self._reported.get(gpu.uuid, gpu)) for gpu in self._scan.gpus),
@@ -146,8 +147,8 @@ class NodeFacts:
             busy, free, step = round(load.cpu_busy_percent), load.ram_free_bytes, max(self._base.ram_bytes // 20, 1)
             last = self.load or MachineLoad(0, 0)
             self.load = MachineLoad(
-                gpu_health.round_to_step(last.cpu_busy_percent, busy, CPU_STEP_PERCENT),
-                gpu_health.round_to_step(last.ram_free_bytes, free, step, up=False),
+                health.round_to_step(last.cpu_busy_percent, busy, CPU_STEP_PERCENT),
+                health.round_to_step(last.ram_free_bytes, free, step, up=False),
             )
 
     def _with_fault(self, gpu: Gpu) -> Gpu:
@@ -167,7 +168,7 @@ class NodeFacts:
             reading = readings.get(gpu.uuid)
             busy = held is None or gpu.uuid in held or gpu.uuid in settling
             foreign = self._foreign_bytes(gpu.uuid, reading, busy) if reading else 0
-            self._reported[gpu.uuid] = gpu_health.reported_gpu(gpu, reading, foreign, self._reported.get(gpu.uuid))
+            self._reported[gpu.uuid] = health.reported_gpu(gpu, reading, foreign, self._reported.get(gpu.uuid))
             if reading is not None:
                 self._settle(gpu.uuid, reading.used_bytes - foreign, gpu.uuid in settling)
                 self.suspects.clocks(gpu.uuid, reading.slowdown)
@@ -188,18 +189,18 @@ class NodeFacts:
     def _memory_of_jobs(self, reading: GpuReading, foreign: int, holders: Collection[str]) -> dict[str, int]:
         """GPU memory by job. The driver's pids mean nothing in a container."""
         jobs, known = self._context.data_dir / "jobs", self._foreign_programs is None
-        return gpu_health.memory_of_jobs(
-            reading, foreign, holders, lambda pid: gpu_health.job_of(pid, jobs) if known and holders else ""
+        return health.memory_of_jobs(
+            reading, foreign, holders, lambda pid: health.job_of(pid, jobs) if known and holders else ""
         )
 
     def _foreign_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
         """GPU memory of other programs. `busy`: a job of ours has the GPU, or its memory is not free yet."""
         jobs = self._context.data_dir / "jobs"
         if self._foreign_programs is None:
-            return gpu_health.foreign_memory(reading, lambda pid: bool(gpu_health.job_of(pid, jobs)), busy)
+            return health.foreign_memory(reading, lambda pid: bool(health.job_of(pid, jobs)), busy)
         # No process of an ended job lives that long: what remains was started by others during the job.
         foreign = self._foreign_programs.seen(uuid, reading, busy and not self._is_late(uuid))
-        return gpu_health.foreign_memory(reading, lambda pid: pid not in foreign, busy)
+        return health.foreign_memory(reading, lambda pid: pid not in foreign, busy)
 
     def _is_late(self, uuid: str) -> bool:
         """Whether the memory of an ended job should be free by now and is not."""

@@ -36,7 +36,7 @@ from executors.drivers.ssh.connection import HostRebooted, RemoteError, SshLimit
 from executors.drivers.ssh.driver import SshDriver
 from executors.drivers.ssh.login import DEFAULT_KEY, HostUnreachable, SshTarget
 from executors.machine import host
-from executors.machine.gpu_grant import GpuGrant
+from executors.machine.gpu.grant import GpuGrant
 from executors.machine.preemption_notice import PreemptionNotice
 from executors.storage.limits import PeerBackoff, RateLimiter
 from executors.storage.store import BlobStore

@@ -19,7 +19,7 @@ from random import Random
 import msgspec
 from msgspec import Struct
 
-from executors.agent.game_program import GameProgram
+from executors.agent.interactive.engine_process import GameProgram
 from executors.engines.protocol import BadMove, NoTurn, Turn
 from executors.storage.durable_files import write_atomically
 from statemachine.settings.templates import Template

@@ -1,0 +1,1 @@
+"""The resources of this host, and preemption notices."""

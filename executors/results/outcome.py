@@ -30,9 +30,9 @@ from msgspec import Meta, Struct, structs
 
 from executors.jobs import output_patterns
 from executors.jobs.error_summary import summarize
-from executors.jobs.gpu_errors import INCOMPATIBLE_GPU
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.jobs.templates import board_of
+from executors.machine.gpu.errors import INCOMPATIBLE_GPU
 from executors.process.shim_client import ExitRecord
 from executors.results import summary
 from executors.text import lenient_json

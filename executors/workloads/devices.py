@@ -11,7 +11,7 @@ import sys
 import warnings
 from dataclasses import dataclass
 
-from executors.jobs.gpu_errors import UNUSABLE_GPU
+from executors.machine.gpu.errors import UNUSABLE_GPU
 from executors.workloads.contract import WorkloadError
 
 #: values of CUDA_VISIBLE_DEVICES with which people and Slurm hide all GPUs

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.agent.trial import Trial, TrialError
+from executors.agent.interactive.trial import Trial, TrialError
 from executors.machine.cgroups import usable_cores
 from executors.types import Report
 from ringrift_cluster.adoption.loop_sizes import ProgramSpeed, choose

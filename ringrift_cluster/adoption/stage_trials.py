@@ -12,10 +12,10 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from executors.agent import shown_games
-from executors.agent.game_program import GameProgram
-from executors.agent.shown_games import NotShown
-from executors.agent.trial import Trial, TrialError
+from executors.agent.interactive import show
+from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.show import NotShown
+from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines.protocol import BadMove, NoTurn
 from executors.jobs.templates import ADAPTERS
 from executors.machine.cgroups import usable_cores
@@ -143,7 +143,7 @@ def _show(
     """What a program comes to that prints a game, here the first one of the selfplay's trial."""
     began = time.monotonic()
     try:
-        found = shown_games.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
+        found = show.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
     except NotShown as error:
         return StageResult(stage.name, stage.template, str(error), folder=str(place))
     seconds = round(time.monotonic() - began, 2)

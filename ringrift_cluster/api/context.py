@@ -15,12 +15,12 @@ from typing import Protocol
 
 import httpx
 
-from executors.agent.orphans import NodeOrphans
+from executors.agent.artifacts.orphans import NodeOrphans
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
 from executors.jobs.logs import Logs
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
 from executors.storage.limits import UploadLimiter
 from executors.storage.store import BlobStore
 from executors.storage.upload import UploadReceiver

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from executors.agent.trial import Trial, TrialError
+from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.logs import tail_file
 from ringrift_cluster.protocol.problems import BrokenOff
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, Started, Try

@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 from click.exceptions import Exit
 
-from executors.agent.trial import Trial, TrialError
+from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.project_build import in_tree
 from executors.text import files as text_files
 from executors.types import Progress, Report

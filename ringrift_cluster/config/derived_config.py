@@ -21,7 +21,7 @@ from typing import Any
 import psutil
 from pydantic_settings import SettingsConfigDict
 
-from executors.agent.object_store import Bucket, parse
+from executors.agent.artifacts.object_store import Bucket, parse
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
     JOIN_TOKEN,

@@ -32,8 +32,8 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
-from executors.agent import object_store
-from executors.machine import gpu_grant
+from executors.agent.artifacts import object_store
+from executors.machine.gpu import grant as gpu_grant
 from executors.machine.owner_hours import OwnerHours
 from executors.storage.disk_errors import trouble_with
 from executors.text import files as text_files

@@ -12,21 +12,21 @@ from typing import NamedTuple
 import httpx
 
 from executors.agent.agent import Agent
+from executors.agent.artifacts.object_store import S3ObjectStore
+from executors.agent.artifacts.orphans import NodeOrphans
+from executors.agent.artifacts.service import StorageService
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
-from executors.agent.object_store import S3ObjectStore
-from executors.agent.orphans import NodeOrphans
-from executors.agent.played_games import PlayedGames
-from executors.agent.service import StorageService
-from executors.agent.shown_games import NotShown, ShownGames
+from executors.agent.interactive.play import PlayedGames
+from executors.agent.interactive.show import NotShown, ShownGames
 from executors.agent.ssh_gateway import Gateway, SshOptions
 from executors.agent.state_db import StateDbError
 from executors.engines.positions import Position
 from executors.engines.protocol import NoTurn, Turn
 from executors.machine import cgroups, host
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_grant import GpuGrant
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.grant import GpuGrant
+from executors.machine.gpu.health import Telemetry
 from executors.machine.owner_hours import OwnerHours
 from executors.machine.preemption_notice import PreemptionNotice
 from executors.storage.store import BlobStore

@@ -18,7 +18,7 @@ from functools import partial
 
 import httpx
 
-from executors.agent.object_store import StoreMisconfigured, check_config
+from executors.agent.artifacts.object_store import StoreMisconfigured, check_config
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.context import Files, NodeLinks, Process, Services
 from ringrift_cluster.api.unjoined import answer_while_waiting

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from executors.agent.trial import Trial
+from executors.agent.interactive.trial import Trial
 from executors.types import Report
 from ringrift_cluster.adoption import project
 

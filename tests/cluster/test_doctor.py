@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from executors.machine.gpu_driver import NvmlScanner, Scan
+from executors.machine.gpu.nvml import NvmlScanner, Scan
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.context import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.cli.doctor import EXIT_CHECK_FAILED

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from executors.agent.shown_games import NotShown
+from executors.agent.interactive.show import NotShown
 from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services

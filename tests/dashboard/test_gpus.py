@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from click.testing import CliRunner
 
-from executors.machine.gpu_driver import GpuReading
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app

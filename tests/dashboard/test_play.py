@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.game_program import GameProgram
+from executors.agent.interactive.engine_process import GameProgram
 from executors.engines.protocol import Turn
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services

@@ -26,8 +26,8 @@ from prometheus_client.parser import text_string_to_metric_families
 import executors.workloads
 from executors.agent.ssh_gateway import Gateway
 from executors.jobs.logs import Logs
-from executors.machine.gpu_driver import GpuReading
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
 from ringrift_cluster import client
 from ringrift_cluster.api.app import create_app

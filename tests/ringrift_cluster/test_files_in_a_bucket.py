@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent import bucket_audit, object_store
-from executors.agent.object_store import Bucket, S3ObjectStore
+from executors.agent.artifacts import bucket_audit, object_store
+from executors.agent.artifacts.object_store import Bucket, S3ObjectStore
 from executors.backoff import Backoff
 from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder

@@ -11,7 +11,7 @@ import click
 import msgspec
 import pytest
 
-from executors.agent.object_store import StoreMisconfigured, credentials_in
+from executors.agent.artifacts.object_store import StoreMisconfigured, credentials_in
 from ringrift_cluster.cli.context import read_text
 from ringrift_cluster.cli.work import _items_of
 from ringrift_cluster.cli.workload import _template

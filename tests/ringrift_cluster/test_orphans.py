@@ -12,8 +12,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from executors.agent import bucket_audit
-from executors.agent.object_store import OWNER_OBJECT, Bucket, S3ObjectStore
+from executors.agent.artifacts import bucket_audit
+from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3ObjectStore
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from ringrift_cluster.api.routes import orphans as routes
 from ringrift_cluster.cli.app import app

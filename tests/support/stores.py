@@ -15,8 +15,8 @@ from typing import Any
 import httpx
 import uvicorn
 
+from executors.agent.artifacts.service import StorageService
 from executors.agent.context import AgentContext, AgentOptions
-from executors.agent.service import StorageService
 from executors.drivers.local import LocalDriver
 from executors.jobs.logs import Logs
 from executors.machine.host import HostClock

@@ -28,7 +28,7 @@ from executors.jobs import environment, templates
 from executors.jobs.checkpoint_snapshot import SNAPSHOT, CheckpointSnapshot
 from executors.jobs.job_dir import MAX_RESULT_BYTES, JobDir, ProgramContext, file_name
 from executors.machine import host
-from executors.machine.gpu_driver import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, unseen_gpu
+from executors.machine.gpu.nvml import UNKNOWN_MEMORY_BYTES, GpuReading, Scan, unseen_gpu
 from executors.process import shim
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder

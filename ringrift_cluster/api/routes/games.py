@@ -10,8 +10,8 @@ import msgspec
 from fastapi import APIRouter, Response
 from msgspec.structs import replace
 
-from executors.agent.played_games import TooManyPlayed
-from executors.agent.shown_games import NotShown, TooMany
+from executors.agent.interactive.play import TooManyPlayed
+from executors.agent.interactive.show import NotShown, TooMany
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
 from ringrift_cluster.api.call import Call

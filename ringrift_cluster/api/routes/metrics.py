@@ -18,8 +18,8 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_driver import GpuReading
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.nvml import GpuReading
 from executors.machine.host import Disk
 from executors.text import numbers
 from ringrift_cluster.api.call import Call

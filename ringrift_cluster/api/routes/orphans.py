@@ -7,8 +7,8 @@ from contextlib import contextmanager
 
 from fastapi import APIRouter
 
-from executors.agent.object_store import StoreMisconfigured
-from executors.agent.orphans import OrphanHolder
+from executors.agent.artifacts.object_store import StoreMisconfigured
+from executors.agent.artifacts.orphans import OrphanHolder
 from executors.storage.store import BlobError
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query

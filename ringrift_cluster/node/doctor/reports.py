@@ -22,8 +22,8 @@ from executors.agent.probe_jobs import ProbeRunner
 from executors.agent.self_check import run_test_job
 from executors.drivers.local import LocalDriver
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_driver import NvmlScanner, TimeLimitedScanner
-from executors.machine.gpu_grant import GpuGrant, GrantedGpus
+from executors.machine.gpu.grant import GpuGrant, GrantedGpus
+from executors.machine.gpu.nvml import NvmlScanner, TimeLimitedScanner
 from executors.machine.host import GIB, Disk
 from ringrift_cluster.config.derived_config import NodeConfig, node_config
 from ringrift_cluster.config.node_settings import Settings, load

@@ -12,8 +12,8 @@ import pytest
 from executors.agent import reconcile
 from executors.agent.context import AgentOptions
 from executors.agent.heartbeat_sender import AgentRefused
-from executors.agent.job_runner import JobRunner
-from executors.agent.steps import results
+from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runner.steps import results
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.host import HostClock
 from executors.process import shim
@@ -27,7 +27,7 @@ from statemachine.settings import Artifacts
 from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
-from tests.executors.machine.test_gpus import ScriptedGpus
+from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.executors.memory import MemoryCluster, eventually
 
 

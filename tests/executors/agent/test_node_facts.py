@@ -7,9 +7,9 @@ import pytest
 
 from executors.agent import node_facts
 from executors.agent.context import AgentOptions
-from executors.machine import gpu_health
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu_driver import NvmlScanner, Scan
+from executors.machine.gpu import health
+from executors.machine.gpu.nvml import NvmlScanner, Scan
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import StopJob
@@ -17,7 +17,7 @@ from statemachine.commands.peers import DrainGpu, JoinPeer
 from statemachine.schema.work import WorkStatus
 from statemachine.types import Gpu, Needs, PeerFacts
 from tests.executors.agents import GAMES, WAIT, node, program, run
-from tests.executors.machine.test_gpus import ScriptedGpus
+from tests.executors.machine.gpu.test_nvml import ScriptedGpus
 from tests.executors.memory import eventually
 from tests.executors.nvml import Driver
 
@@ -170,7 +170,7 @@ def test_a_divided_device_is_drained_in_all_its_parts(tmp_path: Path, driver: Dr
 def test_strangers_on_a_gpu_and_a_lost_gpu_are_told_to_the_cluster(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("executors.machine.gpu_driver.MIN_SESSION_S", 0.0)
+    monkeypatch.setattr("executors.machine.gpu.nvml.MIN_SESSION_S", 0.0)
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
@@ -313,7 +313,7 @@ def test_memory_of_a_running_job_is_no_strangers(tmp_path: Path, driver: Driver)
 def test_jobs_in_a_container_share_a_gpu_though_the_driver_tells_pids_of_the_machine_outside(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gpu_health, "in_container", lambda: True)
+    monkeypatch.setattr(health, "in_container", lambda: True)
 
     async def go() -> None:
         stranger = "process gpu=GPU-0 pid=800000 used=0.1"
@@ -339,7 +339,7 @@ def test_jobs_in_a_container_share_a_gpu_though_the_driver_tells_pids_of_the_mac
 def test_memory_of_an_ended_job_in_a_container_is_waited_for_and_then_counted_as_a_strangers(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gpu_health, "in_container", lambda: True)
+    monkeypatch.setattr(health, "in_container", lambda: True)
 
     async def go() -> None:
         driver.plays("device uuid=GPU-0")

@@ -13,7 +13,7 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import PeerFacts
 from tests.executors import hosts
-from tests.executors.agent.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
+from tests.executors.agent.runner.steps.test_checkpoint_replication import RESUMES, enable, events, kept, save
 from tests.executors.agents import program
 from tests.executors.hosts import site
 from tests.executors.memory import eventually

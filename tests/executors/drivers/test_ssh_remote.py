@@ -28,7 +28,7 @@ from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
 from executors.drivers.ssh.remote.jobs import Jobs
 from executors.drivers.ssh.remote.server import HostServer
 from executors.jobs.checkpoint_archive import BadCheckpoint
-from executors.machine.gpu_driver import Scan
+from executors.machine.gpu.nvml import Scan
 from executors.process import control as process_control
 from executors.process import shim
 from executors.storage.limits import RateLimiter

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.trial import Trial, TrialError
+from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs import secrets_file
 from executors.text.files import BadText
 from statemachine.schema.work import WorkStatus

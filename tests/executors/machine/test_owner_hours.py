@@ -14,7 +14,7 @@ from executors.machine.owner_hours import DAYS, OwnerHours
 from executors.machine.preemption_notice import PreemptionNotice
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
-from tests.executors.agent.steps.test_checkpoints import COUNTS
+from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
 from tests.executors.agents import KEEPS_A_PART, OPTIONS, node, program
 from tests.executors.memory import eventually
 

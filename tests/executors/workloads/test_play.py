@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from executors.agent.game_program import GameProgram
-from executors.agent.played_games import BUILT_IN
+from executors.agent.interactive.engine_process import GameProgram
+from executors.agent.interactive.play import BUILT_IN
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
 from executors.workloads import init

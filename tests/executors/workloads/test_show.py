@@ -8,8 +8,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from executors.agent import shown_games
-from executors.agent.shown_games import NotShown
+from executors.agent.interactive import show as shown_games
+from executors.agent.interactive.show import NotShown
 from executors.engines import positions
 from executors.workloads import games, selfplay, show
 from executors.workloads.contract import StopSignal, WorkloadError

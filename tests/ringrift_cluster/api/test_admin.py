@@ -12,8 +12,8 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from executors.machine.gpu_driver import GpuReading
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.nvml import GpuReading
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services, ShutdownOrder
 from ringrift_cluster.api.examples import GPU, PEER

@@ -5,7 +5,7 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from executors.agent.shown_games import NotShown, TooMany
+from executors.agent.interactive.show import NotShown, TooMany
 from executors.engines.positions import Position
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact

@@ -6,7 +6,7 @@ import httpx
 import msgspec
 import pytest
 
-from executors.agent.played_games import TooManyPlayed
+from executors.agent.interactive.play import TooManyPlayed
 from executors.engines.protocol import BadMove, NoTurn, Turn
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.protocol.games import Played

@@ -20,8 +20,8 @@ from executors.engines.positions import Position
 from executors.engines.protocol import Turn
 from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
-from executors.machine.gpu_driver import GpuReading
-from executors.machine.gpu_health import Telemetry
+from executors.machine.gpu.health import Telemetry
+from executors.machine.gpu.nvml import GpuReading
 from executors.storage.store import BlobStore
 from executors.tracking.recorder import LossRecorder, run_folder
 from ringrift_cluster.api import trials

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from executors.machine.gpu_grant import parse_setting
+from executors.machine.gpu.grant import parse_setting
 from executors.workloads import games, net
 from executors.workloads.modelfile import NetSpec
 from ringrift_cluster.config import node_settings, settings_profiles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from executors.agent import stage_programs
+from executors.agent.interactive import stage_programs
 from statemachine import queries
 from statemachine.alarms.current import alarms
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, RegisterArtifact

@@ -1,0 +1,1 @@
+"""The artifacts of this node: replication, eviction and the object store."""

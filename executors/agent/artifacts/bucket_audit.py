@@ -1,0 +1,167 @@
+"""Compares a bucket with the cluster state: missing files, garbage, metadata and orphans.
+
+Only the first node with access to the bucket does this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TypeVar
+
+from executors.agent.artifacts.cluster_files import ClusterFiles
+from executors.agent.artifacts.eviction import file_rows
+from executors.agent.context import AgentContext
+from executors.backoff import Backoff
+from executors.storage.bucket_contents import BucketContents
+from executors.storage.fetch import ObjectStore
+from executors.storage.limits import PeerBackoff
+from executors.storage.metadata import ArtifactMetadata, Orphan
+from executors.storage.store import BlobError
+from statemachine.commands.artifacts import DropHolder
+from statemachine.replica import ReplicaError
+from statemachine.state import State
+from statemachine.work import availability
+
+log = logging.getLogger(__name__)
+T = TypeVar("T")
+R = TypeVar("R")
+
+#: unlisted objects of this cluster are deleted at this age
+UNKNOWN_OBJECT_AGE_S = 86_400.0
+#: between two attempts of an audit that fails
+AUDIT_BACKOFF = Backoff(first_s=60.0, most_s=3600.0)
+CONCURRENT_REQUESTS = 16
+
+
+class BucketAudit:
+    """Belongs to one event loop."""
+
+    def __init__(self, context: AgentContext, object_store: ObjectStore, cluster: ClusterFiles) -> None:
+        self._context = context
+        self._store = object_store
+        self._cluster = cluster
+        self.name = object_store.name
+        #: the other cluster that owned the bucket at the last audit, if any
+        self.other_owner = ""
+        #: true if `run_if_due` has work that should not wait for the next replication plan
+        self.is_requested = False
+        #: why the last audit failed; empty if it succeeded
+        self.trouble = ""
+        #: the last listing; None before the first one, and on nodes that do not audit
+        self.contents: BucketContents | None = None
+        self._orphans: set[str] = set()
+        #: the metadata of models as this process last wrote it
+        self._models: dict[str, ArtifactMetadata] = {}
+        self._audited_s = float("-inf")
+        self._retries = PeerBackoff(context.clock.boot_s, backoff=AUDIT_BACKOFF)
+
+    async def run_if_due(self, every_s: float, *, asked: bool) -> None:
+        """Update metadata, and audit every `every_s`. A failure is retried later, or immediately if `asked`."""
+        now, self.is_requested = self._context.clock.boot_s(), False
+        if asked:
+            self._retries.clear()
+        if not await self._cluster.read(self._is_elected):
+            self.contents, self._orphans, self.trouble, self._audited_s = None, set(), "", float("-inf")
+            return
+        if self._retries.wait_s(self.name):
+            return
+        try:
+            if now - self._audited_s >= every_s:
+                await self._audit()
+                self._audited_s = now
+            await self._update_metadata()
+        except (BlobError, ReplicaError, OSError) as error:
+            self._retries.failed(self.name)
+            self.trouble = f"{self.name} could not be compared with the log and is tried again within the hour: {error}"
+            retry_s = self._retries.wait_s(self.name)
+            log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", self.name, retry_s, error)
+            return
+        self._retries.answered(self.name)
+        self.trouble = ""
+
+    def _is_elected(self, state: State) -> bool:
+        nodes = [peer for peer in availability.nodes_with_store(state, self.name) if not peer.draining]
+        return bool(nodes) and nodes[0].peer == self._context.peer
+
+    async def _audit(self) -> None:
+        # The state is read before the bucket: a file is uploaded before it is reported.
+        rows = await self._cluster.read(partial(file_rows, holder=self.name))
+        contents = await self._store.contents()
+        unlisted = contents.files.keys() - rows.known
+        self.contents, self._orphans = contents, {digest for digest in unlisted if not contents.is_own(digest)}
+        self.other_owner = contents.owner if contents.owner != contents.cluster_id else ""
+        # Missing files are reported first, since others count on them and a delete may fail.
+        missing = sorted(rows.held - contents.files.keys())
+        await self._context.propose_all([DropHolder(digest, self.name) for digest in missing])
+        await self._store.check_owner()
+        await self._write_metadata([d for d in contents.files if d in rows.known and not contents.is_described(d)])
+        expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
+        garbage = await self._cluster.unlisted(expired, self.name)
+        # Metadata is written before its file, so a failed upload leaves some behind.
+        leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in rows.known]
+        await self._delete([*garbage, *leftovers], contents)
+        if contents.inherited and not self._orphans:
+            await self._store.finish_takeover()
+        log.info(
+            "event=store_listed store=%s files=%d deleted=%d missing=%d orphans=%d",
+            *(self.name, len(contents.files), len(garbage), len(missing), len(self._orphans)),
+        )
+
+    async def _update_metadata(self) -> None:
+        """Take ownership of orphans that the cluster now lists, and record changes in the status of models."""
+        listed = await self._cluster.listed(self._orphans)
+        await self._write_metadata(sorted(listed))
+        self._forget_orphans(listed)
+        models = await self._cluster.metadata(await self._cluster.models(self.name))
+        await _in_parallel(self._store.put_metadata, [m for d, m in models.items() if self._models.get(d) != m])
+        self._models = models
+
+    async def _write_metadata(self, digests: Sequence[str]) -> None:
+        await _in_parallel(self._store.put_metadata, list((await self._cluster.metadata(digests)).values()))
+
+    async def _delete(self, digests: Sequence[str], contents: BucketContents) -> None:
+        await _in_parallel(lambda digest: self._store.delete(digest, contents.metadata.get(digest, ())), digests)
+
+    def _forget_orphans(self, digests: set[str]) -> None:
+        if digests:
+            self._orphans = self._orphans - digests
+            if not self._orphans:
+                self._audited_s = float("-inf")  # the next audit finishes the takeover
+
+    async def orphans(self) -> set[str]:
+        """Return the digests of the orphans that the last audit found. Raises ReplicaError."""
+        return self._orphans - await self._cluster.listed(self._orphans) if self._orphans else set()
+
+    async def describe(self, digests: Sequence[str]) -> list[Orphan]:
+        """Read the metadata of orphans. Raises BlobError."""
+        contents = self.contents
+        return await _in_parallel(partial(self._store.describe, contents), digests) if contents else []
+
+    async def purge(self, digests: Sequence[str]) -> list[str]:
+        """Delete those of `digests` that are orphans, and return them. Raises BlobError and ReplicaError."""
+        contents = self.contents
+        if contents is None:
+            return []
+        await self._store.check_owner()
+        orphans = await self._cluster.unlisted([digest for digest in digests if digest in self._orphans], self.name)
+        await self._delete(orphans, contents)
+        self._forget_orphans(set(orphans))
+        return orphans
+
+    async def take_over(self) -> None:
+        """Make this cluster the owner of the bucket, and audit it at the next check. Raises BlobError."""
+        await self._store.take_over()
+        self._retries.clear()
+        self._audited_s, self.other_owner, self.is_requested = float("-inf"), "", True
+        self._context.transfers.backoff.answered(self.name)
+
+
+async def _in_parallel(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+    """Send one request per item, a few at a time. Raise the first error."""
+    results: list[R] = []
+    for start in range(0, len(items), CONCURRENT_REQUESTS):
+        results += await asyncio.gather(*map(request, items[start : start + CONCURRENT_REQUESTS]))
+    return results

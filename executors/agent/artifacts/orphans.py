@@ -1,0 +1,68 @@
+"""The orphans of one node, in its store and in its bucket: reporting, listing and purging."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from typing import Protocol
+
+from executors.agent.artifacts.bucket_audit import BucketAudit
+from executors.agent.artifacts.cluster_files import ClusterFiles
+from executors.agent.artifacts.eviction import Inventory
+from executors.agent.context import AgentContext
+from executors.storage.metadata import Orphan
+from statemachine.artifacts.orphans import LEVEL
+from statemachine.commands.orphans import ReportOrphans
+from statemachine.state import State
+
+log = logging.getLogger(__name__)
+
+
+class OrphanHolder(Protocol):
+    """A node's store or a bucket. The methods raise BlobError, ReplicaError and OSError."""
+
+    name: str
+    #: the other cluster that owns the holder, if any
+    other_owner: str
+
+    async def orphans(self) -> set[str]: ...
+
+    async def describe(self, digests: Sequence[str]) -> list[Orphan]: ...
+
+    async def purge(self, digests: Sequence[str]) -> list[str]: ...
+
+
+class NodeOrphans:
+    """Belongs to one event loop."""
+
+    def __init__(
+        self, context: AgentContext, cluster: ClusterFiles, inventory: Inventory, bucket: BucketAudit | None
+    ) -> None:
+        self._context = context
+        self._cluster = cluster
+        self._inventory = inventory
+        self.bucket = bucket
+        #: the number of orphans by holder, as of the last report
+        self.counts: dict[str, int] = {}
+
+    def holders(self) -> dict[str, OrphanHolder]:
+        """Return, by name, the holders whose orphans this node has determined."""
+        holders: list[OrphanHolder] = [self._inventory] if self._inventory.is_owned else []
+        if self.bucket is not None and self.bucket.contents is not None:
+            holders.append(self.bucket)
+        return {holder.name: holder for holder in holders}
+
+    async def report(self) -> None:
+        """Update the counts in the cluster state if they have changed. Raises ReplicaError."""
+        counts = {name: count for name, holder in self.holders().items() if (count := len(await holder.orphans()))}
+        for name, count in counts.items():
+            if count > self.counts.get(name, 0):
+                log.warning("event=orphans_kept holder=%s files=%d", name, count)
+        self.counts = counts
+
+        def is_outdated(state: State) -> bool:
+            peer = state.peers.get(self._context.peer)
+            return state.cluster.feature_level >= LEVEL and peer is not None and (peer.orphans or {}) != counts
+
+        if await self._cluster.read(is_outdated):
+            await self._context.propose([ReportOrphans(self._context.peer, counts)])

@@ -1,0 +1,242 @@
+"""The storage service of one node: when each of its tasks runs, and its status.
+
+report       files that arrived and holders that sent wrong bytes, at once
+inventory    compare the directory with the log, and keep it within its quota
+replicator   make the copies that the plan assigns to this node
+store_sync   with access to an object store: upload files
+audit        compare the object store with the log from time to time
+orphans      report the files of other clusters that are kept
+scrubber     read every file again, slowly
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import random
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from functools import partial
+
+from executors.agent.artifacts.bucket_audit import BucketAudit
+from executors.agent.artifacts.cluster_files import ClusterFiles
+from executors.agent.artifacts.eviction import Inventory, Scrubber
+from executors.agent.artifacts.object_store import ObjectStoreSync
+from executors.agent.artifacts.orphans import NodeOrphans
+from executors.agent.artifacts.replication import Replicator
+from executors.agent.context import BATCH, AgentContext
+from executors.storage.disk_errors import trouble_with
+from executors.storage.store import BlobError
+from executors.types import Fetching, StorageStatus
+from statemachine.commands import Command
+from statemachine.commands.artifacts import AddHolder, DoubtHolder, DropHolder
+from statemachine.replica import ReplicaError
+from statemachine.settings import Artifacts
+from statemachine.state import State
+
+log = logging.getLogger(__name__)
+
+#: files that are fetched for those who ask this node, at a time
+MOST_BROUGHT = 16
+#: files that arrive within this time are reported together
+GATHER_S = 0.05
+
+
+def _orders(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
+    """The settings, the number of requested syncs, and the files of this peer that were reported as damaged."""
+    doubted = {d for d in state.index.doubted if peer in state.artifacts[d].doubted}
+    return state.artifact_rules, state.cluster.syncs, doubted
+
+
+class StorageService:
+    """Belongs to the event loop that calls `run`."""
+
+    def __init__(self, context: AgentContext, rng: random.Random | None = None, cluster_id: str = "") -> None:
+        """`cluster_id` defaults to the current cluster of the replica."""
+        self._context = context
+        self._transfers = context.transfers
+        self._cluster = cluster = ClusterFiles(context, cluster_id)
+        self.inventory = Inventory(context, cluster, self._fail, self.check_now)
+        self.scrubber = Scrubber(context, rng or random.Random())
+        object_store = context.transfers.object_store
+        self.store_sync = (
+            ObjectStoreSync(context, object_store, cluster, self.scrubber, self._fail) if object_store else None
+        )
+        self.audit = BucketAudit(context, object_store, cluster) if object_store else None
+        self.orphans = NodeOrphans(context, cluster, self.inventory, self.audit)
+        #: by config, as of the last check
+        self._champions: dict[str, str] = {}
+        self.replicator = Replicator(context, self.inventory, self.store_sync, self._fail)
+        self._check_requested = asyncio.Event()
+        #: make missing copies at once: this machine may be about to stop
+        self._urgent = False
+        #: set when a requested check is complete
+        self._checked = asyncio.Event()
+        #: the number of requested syncs at the last check; None before the first
+        self._syncs: int | None = None
+        self._listed_s = self._planned_s = float("-inf")
+        #: by digest
+        self._bringing: dict[str, asyncio.Task[None]] = {}
+        self._last_error = ""
+        #: something failed in the present check
+        self._failed = False
+
+    def status(self) -> StorageStatus:
+        blobs, transfers = self._context.blobs, self._transfers
+        return StorageStatus(
+            files=len(self.inventory.files),
+            used_bytes=blobs.taken_bytes,
+            quota_bytes=blobs.quota_bytes,
+            listed_at_ms=self.inventory.listed_at_ms,
+            copied=self.replicator.copied,
+            sent=self.replicator.sent,
+            stored=self.store_sync.stored if self.store_sync else 0,
+            evicted=self.inventory.evicted,
+            scrubbed=self.scrubber.scrubbed,
+            quarantined=self.scrubber.quarantined,
+            fetched_files=transfers.fetched_files,
+            fetched_bytes=transfers.fetched_bytes,
+            fetching=tuple(Fetching(d, f.size_bytes, f.arrived_bytes) for d, f in sorted(transfers.under_way.items())),
+            waiting=self.replicator.waiting,
+            last_error=self._last_error or (self.audit.trouble if self.audit else ""),
+            orphans=self.orphans.counts,
+        )
+
+    def bring(self, digest: str) -> None:
+        """Begin to fetch a file that somebody asks this node for, with the rights of this node instead of theirs."""
+        if digest not in self._bringing and len(self._bringing) < MOST_BROUGHT:
+            task = asyncio.create_task(self._bring(digest), name=f"fetch of {digest}", context=Context())
+            self._bringing[digest] = task
+            task.add_done_callback(lambda _: self._bringing.pop(digest, None))
+
+    async def _bring(self, digest: str) -> None:
+        try:
+            item = await self._context.resolved(digest)
+            if await self.inventory.make_room(digest, item.size_bytes):
+                await self._transfers.fetch_once(digest, item.size_bytes, item.holders, item.store_nodes)
+        except (ReplicaError, BlobError, OSError) as error:
+            self._fail(str(error) or type(error).__name__)
+            log.warning("event=restore_failed digest=%s error=%s", digest, error)
+
+    def check_now(self) -> None:
+        """Check the directory and the replication plan now."""
+        self._listed_s = self._planned_s = float("-inf")
+        self._check_requested.set()
+
+    def replicate_now(self) -> None:
+        """Copy files that only this node has to storage nodes, now."""
+        self._urgent = True
+        self._checked.clear()
+        self.check_now()
+
+    async def replicate_within(self, within_s: float) -> None:
+        """Like `replicate_now`, and waits until each copy was tried, at most for `within_s`."""
+        self.replicate_now()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                await self._checked.wait()
+
+    async def run(self) -> None:
+        """Runs until cancelled. A failed task is repeated and does not affect the others."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._repeat(self._report))
+            group.create_task(self._repeat(self._check))
+            group.create_task(self._repeat(self.scrubber.read_all))
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                await step()
+            except (ReplicaError, BlobError, OSError) as error:
+                said = trouble_with(self._context.blobs.root, error) if isinstance(error, OSError) else error
+                self._fail(str(said) or type(error).__name__)
+                log.warning("event=storage_waits step=%s error=%s", step.__name__.strip("_"), self._last_error)
+                await asyncio.sleep(self._context.options.storage_every_s)
+
+    def _fail(self, sentence: str) -> None:
+        """Show an error in the status until a whole check succeeds."""
+        self._last_error = sentence
+        self._failed = True
+
+    async def _report(self) -> None:
+        transfers = self._transfers
+        await transfers.to_report.wait()
+        await asyncio.sleep(GATHER_S)
+        transfers.to_report.clear()
+        arrived = sorted(transfers.arrived)[:BATCH]
+        wrong = sorted(transfers.wrong)[:BATCH]
+        commands: list[Command] = [AddHolder(digest, self._context.peer) for digest in arrived]
+        commands += [DoubtHolder(digest, holder, self._context.peer) for digest, holder in wrong]
+        absent = sorted(transfers.absent)[:BATCH]
+        if transfers.object_store is not None:
+            commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]
+        try:
+            await self._context.propose(commands)
+            transfers.absent.difference_update(absent)
+            transfers.arrived.difference_update(arrived)
+            transfers.wrong.difference_update(wrong)
+        finally:
+            if transfers.arrived or transfers.wrong or transfers.absent:
+                transfers.to_report.set()
+
+    async def _check(self) -> None:
+        """Do what is due, then wait for the next check."""
+        (rules, syncs, doubted) = await self._context.read(partial(_orders, peer=self._context.peer))
+        self.scrubber.every_ms = rules.scrub_ms
+        self.scrubber.doubted |= doubted
+        asked, self._syncs = self._syncs is not None and syncs != self._syncs, syncs
+        asked, self._urgent = asked or self._urgent, False
+        try:
+            await self._do_due(rules, asked=asked)
+        except (ReplicaError, BlobError, OSError):
+            self._urgent |= asked  # what was asked for is repeated in full
+            raise
+        try:
+            async with asyncio.timeout(self._context.options.storage_every_s):
+                await self._check_requested.wait()
+        except TimeoutError:
+            return
+        self._check_requested.clear()
+
+    async def _do_due(self, rules: Artifacts, *, asked: bool) -> None:
+        """List the directory, make copies and compare the object store, each when it is time or `asked` for."""
+        now = self._context.clock.boot_s()
+        if asked:
+            self.replicator.restart()
+        if asked or now - self._listed_s >= rules.manifest_age_ms / 1000:
+            self._listed_s = now
+            try:
+                await self.inventory.reconcile()
+            except ReplicaError:
+                self._listed_s = float("-inf")  # retried at the next check, since orphans wait for it
+                raise
+        await self._update_ownership()
+        await self.inventory.evict()
+        is_audit_requested = self.audit is not None and self.audit.is_requested
+        if asked or is_audit_requested or self.replicator.skip or now - self._planned_s >= rules.collect_ms / 1000:
+            self._planned_s = now
+            self._failed = False
+            await self.replicator.plan(rules, at_once=asked)
+            while asked and self.replicator.skip:
+                # The newest files come last in the plan, and a machine that is about to stop has no second chance.
+                await self.replicator.plan(rules, at_once=True)
+            if self.audit is not None:
+                await self.audit.run_if_due(rules.store_audit_ms / 1000, asked=asked)
+            if not self._failed:
+                self._last_error = ""
+            if asked and not self._urgent:
+                self._checked.set()
+        await self.orphans.report()
+
+    async def _update_ownership(self) -> None:
+        """Take back listed orphans, and write the metadata of new files and of promoted or demoted models."""
+        await self.inventory.take_back_listed()
+        champions = await self._cluster.read(lambda state: dict(state.index.champions))
+        models: list[str] = []
+        if champions != self._champions:
+            models = await self._cluster.models(self._context.peer)
+            if self.audit is not None:
+                self.audit.is_requested = True
+        await self.inventory.write_metadata(models)
+        self._champions = champions

@@ -1,0 +1,1 @@
+"""Programs that run outside the queue: trial runs, showing games and playing against a model."""

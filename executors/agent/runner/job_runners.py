@@ -1,0 +1,150 @@
+"""The jobs of this node, each with the runner that sees it through."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Collection, Coroutine
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from executors.agent.context import AgentContext
+from executors.agent.node_facts import NodeFacts
+from executors.agent.reconcile import OVERDUE_S, Action, ActionKind, Phase, StartLimits
+from executors.agent.runner.job_runner import JobRunner
+from executors.results.outcome import Failure
+from statemachine.commands import Command
+from statemachine.commands.jobs import ReleaseJob
+from statemachine.queries import Assignment
+from statemachine.schema.jobs import Desired
+
+log = logging.getLogger(__name__)
+
+
+class JobRunners(dict[tuple[str, int], JobRunner]):
+    """The runners by job and fence: started and ended as the plan of a pass says."""
+
+    def __init__(self, context: AgentContext, node: NodeFacts, limits: StartLimits, halt: asyncio.Event) -> None:
+        super().__init__()
+        self.context = context
+        self.node = node
+        self.tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
+        #: the jobs that the last view assigned to this peer
+        self.assigned: frozenset[tuple[str, int]] = frozenset()
+        self._start_limits = limits
+        self._halt = halt
+
+    async def adopt(self) -> None:
+        """Go on with the jobs of an earlier process of this node; end and forget those of no use."""
+        context = self.context
+        for record in context.state_db.entries():
+            runner = None
+            if record.process.boot_id == context.boot_id:  # else the machine was restarted: nothing survived
+                try:
+                    runner = await JobRunner.adopt(context, record)
+                except msgspec.MsgspecError as error:
+                    # Written by another release. Its program must not run on beside the next job of the item.
+                    log.error("event=not_adopted job=%s error=%s", record.job, error)
+                    await context.driver.end(Path(record.folder), record.process)
+            if runner is None:
+                context.state_db.forget(record.job, record.fence)
+                continue
+            self[runner.key] = runner
+        for runner in self.values():
+            if runner.phase is not Phase.REPORTED:
+                self._start(runner, runner.run())
+        if self:
+            log.info("event=adopted jobs=%d", len(self))
+
+    def perform(self, action: Action, assignment: Assignment | None) -> None:
+        key = (action.job, action.fence)
+        runner = self.get(key)
+        if action.kind is ActionKind.START and assignment is not None:
+            self._start_limits.started()
+            fresh = self[key] = JobRunner(self.context, assignment)
+            self._start(fresh, fresh.run())
+        elif action.kind is ActionKind.RESTART and runner is not None:
+            self._start_limits.started()
+            runner.restart()
+        elif action.kind in (ActionKind.RELEASE, ActionKind.GIVE_UP) and runner is not None:
+            runner.release(action.reason)
+        elif action.kind in (ActionKind.RELEASE, ActionKind.LOST) and assignment is not None:
+            fresh = self[key] = JobRunner(self.context, assignment)
+            command: Command = ReleaseJob(*key, action.reason)
+            if action.kind is ActionKind.LOST:
+                error_class = "lost" if assignment.job.desired is Desired.RUN else "stopped"
+                command = Failure(error_class, action.reason).command(assignment.job, self.context.clock.wall_ms())
+            self._start(fresh, fresh.close(command))
+        elif runner is None:
+            return
+        elif action.kind is ActionKind.STOP:
+            runner.stop("asked" if assignment is None or assignment.job.desired is Desired.STOP else "timeout")
+        elif action.kind is ActionKind.KILL and key in self.assigned:
+            runner.kill()
+        else:
+            runner.disown()
+
+    def _start(self, runner: JobRunner, steps: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(steps, name=f"job {runner.job.job}")
+        self.tasks[runner.key] = task
+        task.add_done_callback(partial(self._job_ended, runner))
+
+    def _job_ended(self, runner: JobRunner, task: asyncio.Task[None]) -> None:
+        """An unexpected error of one runner is logged and reported as the end of its job; other jobs go on."""
+        self.tasks.pop(runner.key, None)
+        self.context.wake()
+        if task.cancelled() or task.exception() is None or self._halt.is_set():
+            return
+        log.error("event=job_fault job=%s", runner.job.job, exc_info=task.exception())
+        runner.kill()
+        if not runner.fault_reported:
+            runner.fault_reported = True
+            fault = Failure("infrastructure", f"the node's agent failed on it: {task.exception()!r}")
+            self._start(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
+
+    def forget_settled(self, assigned: Collection[tuple[str, int]]) -> None:
+        """Drop jobs whose end the committed state shows."""
+        for key, runner in list(self.items()):
+            if runner.phase is Phase.REPORTED and key not in assigned and key not in self.tasks:
+                del self[key]
+                template, succeeded = runner.assignment.work.spec.template, not runner.error_class
+                self.node.suspects.ended(runner.job, template, succeeded=succeeded, over_cuda=runner.over_cuda)
+                self.context.note(self.context.state_db.forget, key)
+                self.freed(runner.job.gpus)
+
+    def freed(self, gpus: Collection[str]) -> None:
+        """A job on these GPUs has ended; those that another live job shares stay in use."""
+        shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
+        self.node.ended(set(gpus) - shared)
+
+    def held_gpus(self) -> dict[str, list[str]]:
+        """The GPUs that jobs have, with these jobs."""
+        held: dict[str, list[str]] = {}
+        for runner in self.values():
+            for uuid in runner.job.gpus:
+                held.setdefault(uuid, []).append(runner.job.job)
+        return held
+
+    def renewable(self) -> list[JobRunner]:
+        """Running jobs that the last view still assigned to this peer."""
+        return [a for k, a in self.items() if a.is_alive and not a.orders.disowned and k in self.assigned]
+
+    def versions(self) -> set[str]:
+        """The versions of projects whose jobs are not over."""
+        open_jobs = (runner for runner in self.values() if runner.phase is not Phase.REPORTED)
+        return {runner.job.version for runner in open_jobs if runner.job.version}
+
+    def stop_all(self, reason: str) -> None:
+        for runner in list(self.values()):
+            if runner.phase in (Phase.PREPARING, Phase.WAITING) and not runner.orders.release_reason:
+                runner.release(reason)
+            elif runner.phase is Phase.RUNNING:
+                runner.stop("asked")
+            if self.context.notice and (left_s := self.context.options.notice.left_s) is not None:
+                # The other half of the time is for sending its checkpoint to another node.
+                runner.orders.stop_by_s = min(
+                    runner.orders.stop_by_s, self.context.clock.boot_s() + left_s / 2 - OVERDUE_S
+                )

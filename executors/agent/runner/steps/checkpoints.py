@@ -1,0 +1,132 @@
+"""Restores the checkpoint of an item before a job starts, and saves it when the job ends without a result."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from executors.agent.runner.steps.inputs import fetch
+from executors.agent.runner.steps.orders import Cancelled
+from executors.agent.runner.steps.step import End, Prepared
+from executors.jobs.checkpoint_archive import BadCheckpoint, truncated_file
+from executors.storage.fetch import FetchFailed
+from statemachine import queries
+from statemachine.commands.jobs import ReportCheckpointProblem, SaveCheckpoint
+from statemachine.errors import Done
+from statemachine.queries import ResolvedInput
+from statemachine.replica import ReplicaError
+from statemachine.state import State
+from statemachine.work import checkpoints
+from statemachine.work.checkpoints import REPLICATION_LEVEL
+
+if TYPE_CHECKING:
+    from executors.agent.runner.job_runner import JobRunner
+
+log = logging.getLogger(__name__)
+
+#: characters of a problem that are reported to the cluster
+MAX_PROBLEM = 512
+
+
+async def restore_checkpoint(runner: JobRunner, start: Prepared) -> None:
+    """Restore the newest checkpoint that can be fetched and unpacked. Without one, keep the local directory."""
+    newest, restored, errors = runner.assignment.checkpoint, None, []
+    # What a failed program left in the checkpoint directory is newer than the copy it began with.
+    if newest is not None and runner.restarts.failure is None:
+        for candidate in await _candidates(runner, newest):
+            try:
+                await _restore(runner, candidate)
+            except (FetchFailed, BadCheckpoint) as error:
+                log.warning("event=checkpoint_lost job=%s digest=%s error=%s", runner.job.job, candidate.digest, error)
+                errors.append(f"{candidate.digest[:12]}: {error}")
+            else:
+                restored = candidate
+                break
+    # An SSH host receives the checkpoint that the assignment names.
+    runner.assignment = msgspec.structs.replace(runner.assignment, checkpoint=restored)
+    if errors:
+        outcome = f"resumes from the older checkpoint {restored.digest[:12]}" if restored else "starts without it"
+        text = f"the latest checkpoint could not be restored, so the job {outcome} ({'; '.join(errors)})"
+        await runner.orders.interruptible(report_problem(runner, text, lost=True))
+
+
+async def _candidates(runner: JobRunner, newest: ResolvedInput) -> list[ResolvedInput]:
+    """List the item's checkpoints with their holders, newest first."""
+    with contextlib.suppress(ReplicaError):
+        return await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)) or [newest]
+    return [newest]
+
+
+def _resolve_kept(state: State, work_id: str) -> list[ResolvedInput]:
+    work = state.work.get(work_id)
+    return [queries.resolve(state, row.name, row.digest) for row in checkpoints.kept(state, work)] if work else []
+
+
+async def _restore(runner: JobRunner, saved: ResolvedInput) -> None:
+    """Make the checkpoint directory continue from a checkpoint. Raises FetchFailed, BadCheckpoint and OSError."""
+    if not await runner.context.on_disk(runner.checkpoint.goes_on_from, saved.digest):
+        runner.report_starting()
+        packed = await runner.orders.interruptible(fetch(runner, saved))
+        await runner.context.on_disk(runner.checkpoint.unpack, packed, saved.digest)
+
+
+async def save_after_failure(runner: JobRunner, end: End) -> None:
+    if end.failure is not None:
+        await save_checkpoint(runner)
+
+
+async def save_checkpoint(runner: JobRunner) -> None:
+    """Store and register what the program left in its checkpoint directory, for the next job of the item."""
+    context, checkpoint = runner.context, runner.checkpoint
+    try:
+        fetched = await runner.orders.interruptible(context.driver.checkpoint(runner.folder))
+        if fetched is not None:
+            await context.on_disk(checkpoint.unpack, fetched, "")
+            await context.on_disk(fetched.unlink)  # it would use up the space for logs
+        await _refuse_truncated(runner)
+        packed = await context.on_disk(checkpoint.pack, links=context.feature_level >= REPLICATION_LEVEL)
+    except Cancelled:
+        return
+    except (BadCheckpoint, OSError) as error:
+        await report_not_saved(runner, str(error))
+        return
+    if packed is not None and await register(runner, *packed):
+        await context.on_disk(checkpoint.saved, packed[0])
+        context.saved()
+
+
+async def _refuse_truncated(runner: JobRunner) -> None:
+    """Raise BadCheckpoint if the program was killed while saving and the item has an earlier checkpoint."""
+    truncated = await runner.context.on_disk(truncated_file, runner.checkpoint.path)
+    if truncated is None:
+        return
+    with contextlib.suppress(ReplicaError):
+        if await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)):
+            raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
+
+
+async def register(runner: JobRunner, digest: str, size_bytes: int) -> bool:
+    """Register a packed checkpoint under the job's fencing token; false when the cluster refuses it."""
+    with runner.context.blobs.pinned([digest]):  # the cluster may not answer for long
+        accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
+    if accepted:
+        runner.context.made([digest])
+    return accepted
+
+
+async def report_not_saved(runner: JobRunner, error: str) -> None:
+    """Log why a checkpoint was not saved or uploaded, and report it to the cluster."""
+    log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error)
+    await report_problem(runner, f"the checkpoint was not saved: {error}", lost=False)
+
+
+async def report_problem(runner: JobRunner, text: str, *, lost: bool) -> None:
+    """Make a problem visible as an event, if the cluster's feature level has the command."""
+    if runner.context.feature_level >= REPLICATION_LEVEL:
+        # File names need not be UTF-8.
+        printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM]
+        await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))

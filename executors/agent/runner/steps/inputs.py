@@ -1,0 +1,46 @@
+"""The input files of a job, from this node's store or from other nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from executors.agent.runner.steps.step import NotStarted, Prepared
+from executors.storage.fetch import FetchFailed
+from statemachine.queries import ResolvedInput
+from statemachine.replica import ReplicaError
+
+if TYPE_CHECKING:
+    from executors.agent.runner.job_runner import JobRunner
+
+
+async def fetch_inputs(runner: JobRunner, start: Prepared) -> None:
+    inputs, context = runner.assignment.inputs, runner.context
+
+    def stored() -> dict[str, Path]:
+        paths = {item.name: context.blobs.touch(item.digest) for item in inputs}
+        return {name: path for name, path in paths.items() if path is not None}
+
+    start.files = await context.on_disk(stored) if inputs else {}
+    missing = [item for item in inputs if item.name not in start.files]
+    if missing:
+        runner.report_starting()
+        fetching = asyncio.gather(*(fetch(runner, item) for item in missing))
+        try:
+            paths = await runner.orders.interruptible(fetching)
+        except FetchFailed as error:
+            raise NotStarted("infrastructure", str(error)) from error
+        start.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
+
+
+async def fetch(runner: JobRunner, item: ResolvedInput) -> Path:
+    """The path of a file that the job needs. Raises FetchFailed and OSError."""
+
+    async def holders() -> ResolvedInput:
+        with contextlib.suppress(ReplicaError):
+            return await runner.context.resolved(item.digest)
+        return item
+
+    return await runner.context.transfers.fetch(item, holders)

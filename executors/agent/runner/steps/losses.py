@@ -1,0 +1,25 @@
+"""The losses of a program that trains, while it runs and when it has ended."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from executors.agent.runner.steps.step import End
+
+if TYPE_CHECKING:
+    from executors.agent.runner.job_runner import JobRunner
+
+log = logging.getLogger(__name__)
+
+
+async def keep_losses(runner: JobRunner, end: End | None = None) -> None:
+    """Keep what a training has reported since the last look; nothing depends on it."""
+    context, losses = runner.context, runner.losses
+    if losses is None:
+        return
+    now_s = context.clock.wall_ms() / 1000
+    try:
+        await context.on_disk(losses.look, now_s, ended=end is not None)
+    except OSError as error:
+        log.warning("event=losses_not_kept job=%s error=%s", runner.job.job, error)

@@ -1,0 +1,40 @@
+"""The files of a job's project: fetched, unpacked and built on this node, unless they are there already."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from executors.agent.runner.steps.inputs import fetch
+from executors.agent.runner.steps.step import NotStarted, Prepared, hand_back
+from executors.jobs.project_build import BuildFailed, in_tree
+from executors.storage.fetch import FetchFailed
+from executors.storage.packed_tree import BadTree
+
+if TYPE_CHECKING:
+    from executors.agent.runner.job_runner import JobRunner
+
+
+async def prepare_project(runner: JobRunner, start: Prepared) -> None:
+    template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
+    if template is None or not template.project:
+        return
+    name = template.project
+    if version is None or packed is None:
+        text = f"project/{name} had no version when the job was granted; `ringrift-node workload update` adds one"
+        raise NotStarted("user", text)
+    projects = runner.context.projects
+    if projects is None:
+        text = f"the project {name} does not travel to hosts without a node; install a node there"
+        hand_back(runner, version.digest, text, lasting=True)
+    runner.report_starting()
+    try:
+        tree = await runner.orders.interruptible(projects.tree(version, partial(fetch, runner, packed)))
+    except (FetchFailed, BuildFailed, BadTree, OSError) as error:
+        advice = "mend it and run `ringrift-node workload update`, or go back with `workload use previous`"
+        if isinstance(error, FetchFailed):
+            advice = "start a node that holds it, or upload it again with `ringrift-node workload update`"
+            runner.context.programs.not_fetched(packed)
+        text = f"version {version.digest[:12]} of the project {name} is not ready there ({advice}): {error}"
+        hand_back(runner, version.digest, text)
+    start.template = in_tree(template, version, tree)

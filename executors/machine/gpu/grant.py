@@ -1,0 +1,177 @@
+"""The GPUs that a node may offer: those that both its `gpus` setting and its CUDA_VISIBLE_DEVICES allow.
+
+Both list devices by index, UUID, unique UUID prefix or MIG name. A whole device stands for all its MIG instances.
+
+The variable is read as CUDA reads it: the first entry that names no device ends the list, and indexes count the fastest
+device first unless CUDA_DEVICE_ORDER is PCI_BUS_ID. Indexes in the setting are those of nvidia-smi.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import logging
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+
+from executors.machine.gpu.nvml import UNSEEN, Scan, Scanner, unseen_gpu
+from statemachine.types import Gpu
+
+log = logging.getLogger(__name__)
+
+_INDEX = re.compile(r"\+?[0-9]{1,9}")
+_UUID = re.compile(r"(?:GPU|MIG)-[\w/-]+", re.ASCII | re.IGNORECASE)
+#: first entries with which people and Slurm hide all GPUs on purpose
+_HIDING = frozenset({"", "-1", "none", "nodevfiles"})
+#: Prints the UUIDs of the devices in CUDA's order. It runs in a process of its own, so the node never loads CUDA.
+_LIST_CUDA_DEVICES = """
+import ctypes, sys, uuid
+cuda, count, device, raw = ctypes.CDLL("libcuda.so.1"), ctypes.c_int(), ctypes.c_int(), ctypes.create_string_buffer(16)
+if cuda.cuInit(0) or cuda.cuDeviceGetCount(ctypes.byref(count)):
+    sys.exit(1)
+for index in range(count.value):
+    if cuda.cuDeviceGet(ctypes.byref(device), index) or cuda.cuDeviceGetUuid(raw, device):
+        sys.exit(1)
+    print(f"GPU-{uuid.UUID(bytes=raw.raw)}")
+"""
+CUDA_TIMEOUT_S = 20.0
+UNKNOWN_ORDER = (
+    "grant: CUDA_VISIBLE_DEVICES has indexes, the GPUs differ, and CUDA does not report their order; "
+    "use UUIDs (nvidia-smi -L) or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
+)
+
+
+def parse_setting(text: str) -> tuple[str, ...] | None:
+    """Return the entries of the `gpus` setting, or None for all GPUs. Raises ValueError."""
+    entries = tuple(entry for entry in re.split(r"[,\s]+", text) if entry)
+    if len(entries) == 1 and entries[0].lower() in ("all", "none"):
+        return None if entries[0].lower() == "all" else ()
+    for entry in entries:
+        if not (_INDEX.fullmatch(entry) or _UUID.fullmatch(entry)):
+            raise ValueError(f"{entry!r} names no GPU; give indexes or UUIDs as `nvidia-smi -L` shows, all, or none")
+    return entries
+
+
+@dataclass(frozen=True, slots=True)
+class GpuGrant:
+    """The entries of the setting and of the variable; None is no restriction."""
+
+    setting: tuple[str, ...] | None = None
+    visible: tuple[str, ...] | None = None
+    pci_order: bool = False
+
+    @classmethod
+    def of(cls, setting: str, environment: Mapping[str, str]) -> GpuGrant:
+        """Read the grant of a node with this `gpus` setting and environment. Raises ValueError for a bad setting."""
+        variable = environment.get("CUDA_VISIBLE_DEVICES")
+        visible = None if variable is None else tuple(entry.strip() for entry in variable.rstrip(", ").split(","))
+        if visible and visible[0].lower() in _HIDING:
+            visible = ()
+        return cls(parse_setting(setting), visible, environment.get("CUDA_DEVICE_ORDER") == "PCI_BUS_ID")
+
+    @property
+    def is_empty(self) -> bool:
+        return () in (self.setting, self.visible)
+
+
+def cuda_order() -> list[str]:
+    """Return the UUIDs of all devices as CUDA numbers them; empty when CUDA does not answer. Blocks."""
+    environment = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
+    command = [sys.executable, "-I", "-c", _LIST_CUDA_DEVICES]
+    try:
+        listing = subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=CUDA_TIMEOUT_S, check=True
+        )
+    except (OSError, subprocess.SubprocessError):
+        return []
+    return listing.stdout.split()
+
+
+class GrantedGpus:
+    """A scanner that leaves out the GPUs which were not granted."""
+
+    def __init__(self, scanner: Scanner, grant: GpuGrant, ask_cuda: Callable[[], list[str]] = cuda_order) -> None:
+        self._scanner = scanner
+        self._grant = grant
+        self._ask_cuda = ask_cuda
+        # Both orders are kept once known: when a device fails, its index must not pass to somebody else's device.
+        self._pci_order: list[str] = []
+        self._cuda_order: list[str] = []
+        self._logged: set[str] = set()
+
+    def scan(self) -> Scan:
+        """Return the granted GPUs, and a faulty placeholder when the grant cannot be resolved. Blocks."""
+        if self._grant.is_empty:
+            source = "the setting gpus" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
+            return Scan(absent=f"{source} grants this node no GPU")
+        scan = self._scanner.scan()
+        if self._grant.setting is self._grant.visible is None or all(gpu.uuid == UNSEEN for gpu in scan.gpus):
+            return scan
+        order = self._pci_order or list(dict.fromkeys(gpu.part_of or gpu.uuid for gpu in scan.gpus))
+        if not any(gpu.fault.startswith("lost") for gpu in scan.gpus):
+            self._pci_order = order
+        by_setting, setting_fault = self._by_setting(scan, order)
+        by_variable, variable_fault = self._by_variable(scan, order)
+        granted = by_setting & by_variable
+        gpus = tuple(gpu for gpu in scan.gpus if gpu.uuid in granted)
+        fault = setting_fault or variable_fault
+        return dataclasses.replace(
+            scan,
+            gpus=gpus + (unseen_gpu(fault) if fault else ()),
+            readings={uuid: reading for uuid, reading in (scan.readings or {}).items() if uuid in granted},
+            absent=scan.absent if gpus else fault or "the setting gpus and CUDA_VISIBLE_DEVICES leave this node no GPU",
+        )
+
+    def close(self) -> None:
+        self._scanner.close()
+
+    def _by_setting(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+        """Return the UUIDs that the setting allows, and the fault for an entry that names no device."""
+        if self._grant.setting is None:
+            return {gpu.uuid for gpu in scan.gpus}, ""
+        matches = {entry: _match(entry, scan, order) for entry in self._grant.setting}
+        unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
+        fault = f"grant: {unknown[:120]} in the setting gpus is no GPU here, or several; compare with nvidia-smi -L"
+        return set().union(*matches.values()), fault if unknown else ""
+
+    def _by_variable(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
+        """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and the fault when its indexes cannot be resolved."""
+        entries = self._grant.visible
+        if entries is None:
+            return {gpu.uuid for gpu in scan.gpus}, ""
+        if not self._grant.pci_order and _differ(scan.gpus) and any(map(_INDEX.fullmatch, entries)):
+            order = self._cuda_order = self._cuda_order or self._ask_cuda()
+            if not order:
+                return set(), UNKNOWN_ORDER
+        allowed: set[str] = set()
+        for entry in entries:
+            if not (uuids := _match(entry, scan, order)):
+                if entry not in self._logged:
+                    self._logged.add(entry)
+                    detail = "CUDA_VISIBLE_DEVICES is read up to this entry, which names no GPU or several"
+                    log.warning("event=gpu_grant_invalid entry=%r detail=%s", entry, detail)
+                break
+            allowed |= uuids
+        return allowed, ""
+
+
+def _differ(gpus: Sequence[Gpu]) -> bool:
+    """Return whether the devices are of several models. CUDA numbers equal ones in the order of the PCI bus."""
+    return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
+
+
+def _match(entry: str, scan: Scan, order: Sequence[str]) -> set[str]:
+    """Return the UUIDs of the GPUs that an entry names; empty when it names no device or is ambiguous."""
+    if _INDEX.fullmatch(entry):
+        devices = set(order[int(entry) : int(entry) + 1])
+    elif _UUID.fullmatch(entry):
+        names = {uuid.lower(): uuid for gpu in scan.gpus for uuid in (gpu.uuid, gpu.part_of)}
+        aliases = {alias.lower(): uuid for alias, uuid in scan.mig_names.items()}
+        exact = (names | aliases).get(entry.lower())
+        devices = {exact} if exact else {uuid for name, uuid in names.items() if name.startswith(entry.lower())}
+    else:
+        return set()
+    return {gpu.uuid for gpu in scan.gpus if devices & {gpu.uuid, gpu.part_of}} if len(devices) == 1 else set()

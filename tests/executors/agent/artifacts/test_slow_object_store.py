@@ -1,0 +1,192 @@
+"""Transfers with a bucket that is slow, breaks off or falls silent. The product's times are scaled down."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections.abc import Iterator
+from datetime import timedelta
+from pathlib import Path
+
+import httpx
+import pytest
+
+from executors.agent.artifacts import object_store
+from executors.agent.artifacts.object_store import Bucket, S3ObjectStore, StoreError, StoreMisconfigured
+from executors.storage.fetch import FetchFailed, Transfers
+from executors.storage.store import BlobStore
+from tests.support import s3
+from tests.support.slow_s3 import SlowBucket, slow_bucket
+from tests.support.stores import brought
+
+pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not installed")
+
+DATA = os.urandom(1_500_000)
+DIGEST = hashlib.sha256(DATA).hexdigest()
+KEY = f"{DIGEST[:2]}/{DIGEST}"
+
+
+@pytest.fixture
+def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowBucket]:
+    monkeypatch.setattr(object_store, "SILENCE", timedelta(seconds=0.5))
+    monkeypatch.setattr(object_store, "RETRY", {"max_retries": 0})
+    with slow_bucket() as made:
+        yield made
+
+
+def store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
+    return S3ObjectStore(Bucket("ours", "", bucket.url, credentials=s3.credentials(folder)), "c1")
+
+
+def test_a_download_takes_as_long_as_it_takes_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
+    bucket.objects[KEY] = DATA
+    bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s, over twice the silence that is borne
+    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+    assert (tmp_path / "target").read_bytes() == DATA
+    # A busy machine may be silent for that long once; a bound on the length would break it off again and again.
+    assert sum(one.startswith("GET bytes") for one in bucket.asked) <= 1
+
+
+@pytest.mark.parametrize("size_bytes", [0, len(DATA)])
+def test_a_download_that_breaks_off_goes_on_where_it_stopped_however_often(
+    size_bytes: int, bucket: SlowBucket, tmp_path: Path
+) -> None:
+    bucket.objects[KEY] = DATA
+    bucket.breaks = [300_000] * 4
+    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", size_bytes))
+    assert (tmp_path / "target").read_bytes() == DATA
+    assert sum(one.startswith("GET bytes") for one in bucket.asked) == 4
+
+
+def test_a_store_that_falls_silent_is_given_up_and_the_next_download_goes_on(
+    bucket: SlowBucket, tmp_path: Path
+) -> None:
+    target = tmp_path / "target"
+    bucket.objects[KEY] = DATA
+    bucket.silent_after = 0
+    target.write_bytes(DATA[:1_000_000])
+    with pytest.raises(StoreError):
+        asyncio.run(brought(store(bucket, tmp_path), DIGEST, target, len(DATA)))
+    assert target.read_bytes() == DATA[:1_000_000]
+    bucket.silent_after = None
+    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, target, len(DATA)))
+    assert target.read_bytes() == DATA
+    assert bucket.asked[-1].startswith("GET bytes=1000000-")
+
+
+@pytest.mark.parametrize("here", [DATA, DATA + b"more", b"x" * 2_000_000], ids=["whole", "longer", "another"])
+def test_what_is_here_already_is_not_fetched_again_and_what_is_too_long_is(
+    here: bytes, bucket: SlowBucket, tmp_path: Path
+) -> None:
+    bucket.objects[KEY] = DATA
+    (tmp_path / "target").write_bytes(here)
+    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+    assert (tmp_path / "target").read_bytes() == DATA
+
+
+def test_an_upload_takes_as_long_as_it_takes_and_a_part_that_breaks_off_is_sent_again(
+    bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(object_store, "PART_BYTES", 300_000)
+    monkeypatch.setattr(object_store, "PARTS_AT_A_TIME", 1)
+    monkeypatch.setattr(object_store, "PART_TIME", timedelta(seconds=1))
+    (tmp_path / "source").write_bytes(DATA)
+    bucket.step_bytes, bucket.pause_s, bucket.lost_parts = 100_000, 0.1, 2  # 0.3 s a part
+    asyncio.run(store(bucket, tmp_path).put(DIGEST, tmp_path / "source"))
+    assert bucket.objects[KEY] == DATA
+
+
+def test_a_file_is_deleted_where_several_at_once_cannot_be(bucket: SlowBucket, tmp_path: Path) -> None:
+    bucket.objects[KEY] = DATA
+    asyncio.run(store(bucket, tmp_path).delete(DIGEST))
+    assert KEY not in bucket.objects
+
+
+async def test_a_fetch_from_the_bucket_goes_on_with_what_an_earlier_one_brought(
+    bucket: SlowBucket, tmp_path: Path
+) -> None:
+    bucket.objects[KEY] = DATA
+    blobs = BlobStore(tmp_path / "files")
+
+    async with httpx.AsyncClient(trust_env=False) as http:
+        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
+        bucket.silent_after = 600_000
+        bucket.step_bytes = 300_000
+        partial = blobs.partial / f"fetch-{DIGEST}"
+        while not partial.exists() or not partial.stat().st_size:
+            # On a busy machine the first ones may end before anything has come.
+            with pytest.raises(FetchFailed):
+                await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
+        bucket.silent_after = None
+        path = await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
+        assert path.read_bytes() == DATA
+        assert bucket.asked[-1].startswith("GET bytes=")
+        assert not transfers.wrong
+
+
+async def test_an_unfinished_file_that_was_damaged_here_is_fetched_whole(bucket: SlowBucket, tmp_path: Path) -> None:
+    bucket.objects[KEY] = DATA
+    blobs = BlobStore(tmp_path / "files")
+    (blobs.partial / f"fetch-{DIGEST}").write_bytes(bytes(700_000))
+
+    async with httpx.AsyncClient(trust_env=False) as http:
+        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
+        assert (await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])).read_bytes() == DATA
+        assert not transfers.wrong
+
+
+@pytest.mark.parametrize(("excepted", "asked"), [("", "proxy"), ("127.0.0.1", "bucket")])
+def test_requests_to_the_bucket_go_through_the_proxy_of_the_environment_unless_it_is_excepted(
+    excepted: str, asked: str, bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("HTTP_PROXY", "ALL_PROXY", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    with slow_bucket() as proxy:
+        monkeypatch.setenv("http_proxy", proxy.url)
+        monkeypatch.setenv("no_proxy", excepted)
+        assert not asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+        assert [name for name, one in (("proxy", proxy), ("bucket", bucket)) if one.asked] == [asked]
+
+
+def test_credentials_of_a_file_are_used_alone_and_sent_to_the_configured_address_alone(
+    bucket: SlowBucket, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with slow_bucket() as elsewhere:
+        for name, value in {
+            "AWS_ACCESS_KEY_ID": "of-a-role",
+            "AWS_SECRET_ACCESS_KEY": "of-a-role",
+            "AWS_SESSION_TOKEN": "of-a-role",
+            "AWS_ENDPOINT_URL": elsewhere.url,
+            "AWS_ENDPOINT_URL_S3": elsewhere.url,
+        }.items():
+            monkeypatch.setenv(name, value)
+        (tmp_path / "source").write_bytes(DATA)
+        asyncio.run(store(bucket, tmp_path).put(DIGEST, tmp_path / "source"))
+        assert set(bucket.credentials) == {(s3.KEY, None)}
+        with (tmp_path / "credentials").open("a") as file:
+            file.write("aws_session_token = of-these-keys\n")
+        place = Bucket("ours", "", bucket.url, credentials=tmp_path / "credentials")
+        asyncio.run(S3ObjectStore(place, "c1").delete(DIGEST))
+        assert set(bucket.credentials) == {(s3.KEY, None), (s3.KEY, "of-these-keys")}
+        asyncio.run(S3ObjectStore(Bucket("ours", "", bucket.url), "c1").delete(DIGEST))
+        assert bucket.credentials[-1] == ("of-a-role", "of-a-role")
+        assert not elsewhere.asked
+
+
+def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
+    bucket: SlowBucket, tmp_path: Path
+) -> None:
+    bucket.conditions = False
+    (tmp_path / "source").write_bytes(DATA)
+    ours = store(bucket, tmp_path)
+    asyncio.run(ours.put(DIGEST, tmp_path / "source"))
+    assert bucket.objects[KEY] == DATA
+    place = Bucket("ours", "", bucket.url, credentials=tmp_path / "credentials")
+    with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c1'"):
+        asyncio.run(S3ObjectStore(place, "c2").delete(DIGEST))
+
+    # Where both signed at the same moment, the last one owns the prefix; the other learns it before it deletes.
+    bucket.objects["ringrift-cluster"] = b"c2"
+    with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c2'"):
+        asyncio.run(ours.check_owner())

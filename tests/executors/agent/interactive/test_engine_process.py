@@ -1,0 +1,90 @@
+"""Programs that people play against, as real processes."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from executors.agent.interactive import engine_process
+from executors.agent.interactive.engine_process import GameProgram
+from executors.engines.protocol import BadMove, NoTurn
+from statemachine.settings.templates import Template
+from tests.executors import sticks
+
+Starts = Callable[..., GameProgram]
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Starts]:
+    made: list[GameProgram] = []
+    (tmp_path / "model").write_text("none")
+
+    def one(program: Template | str, **options: float) -> GameProgram:
+        if isinstance(program, str):
+            path = tmp_path / f"{len(made)}.py"
+            path.write_text(program)
+            program = Template(argv=(sys.executable, str(path)))
+        made.append(GameProgram(tmp_path / str(len(made)), program, tmp_path / "model", "sticks_2p", {}, **options))
+        return made[-1]
+
+    yield one
+    for program in made:
+        program.close()
+        program.wait()
+
+
+def test_a_model_answers_until_it_is_the_persons_turn_and_the_game_is_over(tmp_path: Path, start: Starts) -> None:
+    program = start(sticks.program(tmp_path))
+    first, now = program.play([], 2)
+    assert (first.player, first.choice, first.move, now.player) == (1, "1", ((0, 20),), 2)
+    with pytest.raises(BadMove, match="take 1 to 3"):
+        program.play(["1", "4"], 2)
+    assert program.play(["1"], 2) == (now,), "nothing has changed"
+    *_, end = program.play(["1", *["3", "1"] * 4, "3"], 2)
+    assert (end.moves, end.value) == ({}, (1.0, 0.0))
+
+
+def test_a_program_that_nobody_asks_ends_and_leaves_nothing(tmp_path: Path, start: Starts) -> None:
+    program = start(sticks.program(tmp_path), idle_s=0.5)
+    assert program.play([], 1)
+    program.wait()
+    assert not program.runs
+    assert not (tmp_path / "0").exists()
+    with pytest.raises(NoTurn):
+        program.play([], 1)
+
+
+@pytest.mark.parametrize(
+    ("program", "why"),
+    [
+        ("raise ValueError('the net has no such layer')", "the net has no such layer"),
+        ("input(); print('loading')", "no answer to a position.*loading"),
+        ('input(); print(\'{"board": ["."], "moves": {"a": []}}\')', "whose turn"),
+        ('input(); print(\'{"board": ["."], "player": 1, "moves": {"a": []}}\')', "not among"),
+        ("pass", "ended by itself"),
+        ("import sys; input(); sys.stdout.write('x' * (1 << 21)); input()", "1 MiB"),
+    ],
+)
+def test_a_program_that_does_not_answer_is_ended_and_says_why(start: Starts, program: str, why: str) -> None:
+    started = start(program)
+    with pytest.raises(NoTurn, match=why):
+        started.play([], 1)
+    started.wait()
+
+
+def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(engine_process, "ANSWER_S", 0.3)
+    program = start("import signal; signal.pause()")
+    with pytest.raises(NoTurn, match="did not answer"):
+        program.play([], 1)
+    program.wait()
+
+
+def test_long_games_are_asked_for_whole(tmp_path: Path, start: Starts) -> None:
+    """They are longer than what a pipe holds."""
+    program = start("import json; print(json.dumps({'board': [str(len(json.loads(input())['moves']))]}))")
+    (turn,) = program.play(["x" * 90] * 5_000, 1)
+    assert turn.board == ("5000",)

@@ -1,0 +1,75 @@
+"""People who play against models of a node share its two programs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from executors.agent.interactive.play import PROGRAMS, SPARE_S, PlayedGames, TooManyPlayed
+from executors.engines.protocol import BadMove, NoTurn
+from tests.executors import sticks
+
+pytestmark = pytest.mark.anyio
+
+
+class Clock:
+    now_s = 1000.0
+
+    def boot_s(self) -> float:
+        return self.now_s
+
+
+@pytest.fixture
+async def games(tmp_path: Path) -> AsyncIterator[PlayedGames]:
+    program = sticks.program(tmp_path)
+
+    async def read(query: Callable[..., Any]) -> Any:
+        return SimpleNamespace(program=program, config="sticks_2p", params={}, packed=None)
+
+    async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
+        return call(*args)
+
+    def touch(digest: str) -> Path:
+        (tmp_path / digest).touch()
+        return tmp_path / digest
+
+    context: Any = SimpleNamespace(
+        data_dir=tmp_path, read=read, on_disk=on_disk, blobs=SimpleNamespace(touch=touch), projects=None, clock=Clock()
+    )
+    made = PlayedGames(context)
+    yield made
+    made.close()
+
+
+async def test_a_third_model_waits_until_one_was_not_played_for_a_while(games: PlayedGames, tmp_path: Path) -> None:
+    for model in "ab":
+        assert len(await games.play(model, (), 2, 60)) == 2
+    with pytest.raises(TooManyPlayed):
+        await games.play("c", (), 1, 60)
+    assert await games.play("a", ("1",), 2, 60), "those that are there answer on"
+    Clock.now_s += SPARE_S
+    assert await games.play("c", (), 1, 60)
+    assert len(list((tmp_path / "played").iterdir())) == PROGRAMS
+
+
+async def test_all_who_play_against_a_model_ask_one_program_and_a_bad_move_changes_nothing(
+    games: PlayedGames, tmp_path: Path
+) -> None:
+    asked = [games.play("a", (str(number),), 1, 60) for number in (1, 2, 3, 4)]
+    *answers, refused = await asyncio.gather(*asked, return_exceptions=True)
+    assert [len(answer) for answer in answers if isinstance(answer, tuple)] == [2, 2, 2]
+    assert isinstance(refused, BadMove)
+    assert len(list((tmp_path / "played").iterdir())) == 1
+
+
+async def test_programs_end_with_the_node(games: PlayedGames, tmp_path: Path) -> None:
+    await games.play("a", (), 1, 60)
+    games.close()
+    with pytest.raises(NoTurn):
+        await games.play("a", (), 1, 60)
+    assert not list((tmp_path / "played").iterdir())

@@ -1,0 +1,70 @@
+"""Who looks at games of a node shares its two programs, and what they have read."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from executors.agent.interactive import show
+from executors.agent.interactive.show import BUILT_IN, PROGRAMS, WAITING, NotShown, ShownGames, TooMany
+from executors.engines.positions import Position
+
+GAME = (Position(board=(".",)),)
+
+
+@pytest.fixture
+def games(tmp_path: Path) -> ShownGames:
+    async def read(query: Callable[..., Any]) -> Any:
+        return SimpleNamespace(program=BUILT_IN, config="hex8_2p", params={}, packed=None)
+
+    async def on_disk(call: Callable[..., Any], *args: Any) -> Any:
+        return call(*args)
+
+    blobs = SimpleNamespace(touch=lambda digest: tmp_path / digest)
+    context: Any = SimpleNamespace(data_dir=tmp_path, read=read, on_disk=on_disk, blobs=blobs, projects=None)
+    return ShownGames(context)
+
+
+async def test_a_game_that_takes_long_is_read_on_for_whoever_asks_again(
+    games: ShownGames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    go_on, places = threading.Event(), []
+
+    def run(place: Path, *_: object) -> tuple[Position, ...]:
+        places.append(place)
+        assert go_on.wait(30)
+        return GAME
+
+    monkeypatch.setattr(show, "run", run)
+    for number in range(WAITING):
+        with pytest.raises(TimeoutError):
+            await games.positions("a", number, 0.01)
+    with pytest.raises(TooMany):
+        await games.positions("a", WAITING, 0.01)
+    go_on.set()
+    for _ in range(2):
+        asked = [games.positions("a", number, 30) for number in range(WAITING)]
+        assert await asyncio.gather(*asked) == [GAME] * WAITING
+    assert (len(places), len({*places})) == (WAITING, PROGRAMS), "each was read once, two at a time"
+
+
+async def test_a_game_that_could_not_be_shown_is_tried_again(
+    games: ShownGames, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found: list[Any] = [NotShown("no board"), GAME]
+
+    def run(*_: object) -> tuple[Position, ...]:
+        if isinstance(one := found.pop(0), Exception):
+            raise one
+        return one
+
+    monkeypatch.setattr(show, "run", run)
+    with pytest.raises(NotShown, match="no board"):
+        await games.positions("a", 1, 30)
+    assert await games.positions("a", 1, 30) == GAME

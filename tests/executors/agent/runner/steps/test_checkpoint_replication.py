@@ -1,0 +1,192 @@
+"""Checkpoints of running jobs: registered at an interval, restored elsewhere, and reported when that fails."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from pathlib import Path
+
+import httpx
+import pytest
+from msgspec.structs import replace
+
+from executors.agent.runner.steps import checkpoint_replication
+from executors.jobs.checkpoint_snapshot import CheckpointSnapshot
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import FailJob, SaveCheckpoint, StopJob
+from statemachine.commands.peers import JoinPeer
+from statemachine.schema.work import WorkStatus
+from statemachine.types import PeerFacts
+from statemachine.work import checkpoints
+from tests.executors.agent.runner.steps.test_checkpoints import ready, two_nodes
+from tests.executors.agents import OPTIONS, WAIT, Node, node
+from tests.executors.memory import QUICK, MemoryCluster, eventually
+
+NEWEST = dataclasses.replace(OPTIONS, feature_level=4)
+OFTEN = replace(QUICK, checkpoint_ms=20)
+#: reports the checkpoint that it finds; without one it waits, and the test saves in its place
+RESUMES = f"""
+import json, os, sys
+if os.path.exists("checkpoint/step"):
+    open("result.json", "w").write(json.dumps(dict(metrics=dict(step=open("checkpoint/step").read()))))
+    sys.exit(0)
+{WAIT}
+"""
+
+
+def enable(cluster: MemoryCluster) -> None:
+    cluster.must(RaiseFeatureLevel(4))
+    cluster.setting("timing", OFTEN)
+
+
+def kept(cluster: MemoryCluster) -> list[str]:
+    return [row.digest for row in checkpoints.kept(cluster.state, cluster.work("w"))]
+
+
+def events(cluster: MemoryCluster, kind: str) -> list[dict[str, str]]:
+    return [event.detail for event in cluster.state.events.values() if event.kind == kind]
+
+
+async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
+    """Save as a program would; returns the digest once the cluster knows it."""
+    before = kept(cluster)[:1]
+    (directory.parent / "draft").write_text(step)
+    (directory.parent / "draft").replace(directory / "step")
+    await eventually(lambda: kept(cluster)[:1] != before)
+    return kept(cluster)[0]
+
+
+def record_snapshots(worker: Node) -> list[CheckpointSnapshot]:
+    driver, snapshots = worker.agent.context.driver, []
+    original = driver.snapshot_checkpoint
+
+    async def recorded(*arguments: object) -> CheckpointSnapshot:
+        snapshots.append(await original(*arguments))
+        return snapshots[-1]
+
+    driver.snapshot_checkpoint = recorded
+    return snapshots
+
+
+async def test_each_save_is_registered_once_also_by_a_restarted_agent(tmp_path: Path) -> None:
+    async with node(tmp_path, options=NEWEST) as worker:
+        cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
+        enable(cluster)
+        await worker.runs(WAIT)
+        first = await save(cluster, directory, "1")
+        snapshots = record_snapshots(worker)
+        await eventually(lambda: len(snapshots) >= 3)
+        assert sum(isinstance(command, SaveCheckpoint) for command in cluster.commands) == 1
+        await worker.crash()
+        await worker.again()
+        snapshots = record_snapshots(worker)
+        await eventually(lambda: len(snapshots) >= 2)
+        assert kept(cluster) == [first]
+        second, third = await save(cluster, directory, "2"), await save(cluster, directory, "3")
+        assert kept(cluster) == [third, second]
+        assert len(cluster.jobs_of("w")) == 1
+
+
+@pytest.mark.parametrize(("level", "interval_ms"), [(3, QUICK.checkpoint_ms), (4, 0)])
+async def test_replication_is_off_until_the_level_and_the_setting_allow_it(
+    tmp_path: Path, level: int, interval_ms: int
+) -> None:
+    async with node(tmp_path, options=NEWEST) as worker:
+        worker.cluster.must(RaiseFeatureLevel(level))
+        worker.cluster.setting("timing", replace(QUICK, checkpoint_ms=interval_ms))
+        snapshots = record_snapshots(worker)
+        await worker.runs(WAIT)
+        (runner,) = worker.agent.runners.values()
+        replicator = checkpoint_replication.CheckpointReplicator(runner)
+        runner.started_at_s, started_at_s = -1e6, runner.started_at_s  # long overdue
+        task = asyncio.create_task(replicator.run())
+        await asyncio.sleep(0)
+        runner.started_at_s, beats = started_at_s, len(worker.cluster.beats)
+        await eventually(lambda: len(worker.cluster.beats) > beats + 3)
+        task.cancel()
+        assert not snapshots
+        enable(worker.cluster)
+        await save(worker.cluster, tmp_path / "checkpoints/w", "1")
+
+
+@pytest.mark.parametrize(("damage", "step"), [("none", "2"), ("missing", "1"), ("unreadable", "1"), ("both", None)])
+async def test_the_next_attempt_resumes_from_the_newest_usable_checkpoint(
+    tmp_path: Path, damage: str, step: str | None
+) -> None:
+    async def scenario(cluster: MemoryCluster, first: Node, second: Node) -> None:
+        enable(cluster)
+        job, blobs = await first.runs(RESUMES), first.agent.context.blobs
+        digests = [await save(cluster, first.data_dir / "checkpoints/w", "1")]
+        if damage == "unreadable":
+            cluster.must(SaveCheckpoint(job.job, job.fence, blobs.add(b"no archive"), 10))
+        else:
+            digests.append(await save(cluster, first.data_dir / "checkpoints/w", "2"))
+        cluster.must(FailJob(job.job, job.fence, "lost", "a test"))
+        await eventually(lambda: not first.agent.runners)
+        for digest in {"missing": digests[1:], "both": digests}.get(damage, ()):
+            blobs.location(digest).unlink()
+        job = cluster.place("w", "n2")
+        if step is None:
+            await second.says(job.job, "up")
+            assert all(digest[:12] in cluster.work("w").reason for digest in digests)
+        else:
+            await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+            assert cluster.work("w").metrics == {"step": step}
+            assert not cluster.state.artifacts
+        assert [event["job"] for event in events(cluster, "CheckpointLost")] == [job.job] * (damage != "none")
+
+    await two_nodes(tmp_path, scenario, options=NEWEST)
+
+
+async def test_a_job_that_is_killed_while_saving_resumes_from_the_previous_checkpoint(tmp_path: Path) -> None:
+    async with node(tmp_path, options=NEWEST) as worker:
+        cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
+        enable(cluster)
+        job = await worker.runs(RESUMES)
+        digest = await save(cluster, directory, "1")
+        (tmp_path / "draft").write_bytes(b"PK\x03\x04 and no end")
+        (tmp_path / "draft").replace(directory / "step")
+        cluster.must(StopJob(job.job, job.fence, "a test"))
+        await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING and ready(cluster))
+        assert kept(cluster) == [digest]
+        assert events(cluster, "CheckpointNotSaved")
+        cluster.place("w", "n1")
+        await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
+        assert cluster.work("w").metrics == {"step": "1"}
+
+
+async def test_a_checkpoint_that_stays_half_written_is_reported_once(tmp_path: Path) -> None:
+    async with node(tmp_path, options=NEWEST) as worker:
+        enable(worker.cluster)
+        snapshots = record_snapshots(worker)
+        await worker.runs(f"file = open('checkpoint/net', 'w')\n{WAIT}")
+        await eventually(lambda: sum(bool(snapshot.problem) for snapshot in snapshots) >= 6)
+        assert len(events(worker.cluster, "CheckpointNotSaved")) == 1
+        assert not kept(worker.cluster)
+
+
+async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_path: Path) -> None:
+    requested: list[str] = []
+
+    def refuse(request: httpx.Request) -> httpx.Response:
+        requested.append(request.url.path.split("/")[2])
+        return httpx.Response(507)
+
+    async with (
+        httpx.AsyncClient(transport=httpx.MockTransport(refuse)) as http,
+        node(tmp_path, http=http, options=NEWEST) as worker,
+    ):
+        cluster, directory = worker.cluster, tmp_path / "checkpoints/w"
+        enable(cluster)
+        cluster.must(JoinPeer("v1", 1, "boot", "voter", "http://v1:1", PeerFacts(feature_level=4)))
+        await worker.runs(WAIT)
+        digest = await save(cluster, directory, "1")
+        await eventually(lambda: events(cluster, "CheckpointNotSaved"))
+        assert requested.count(digest) >= checkpoint_replication.REPORT_AFTER
+        (runner,) = worker.agent.runners.values()
+        current = runner.job
+        runner.job = replace(current, fence=current.fence + 1)  # its reports now carry a token that is not the job's
+        (directory / "step").write_text("2")
+        await eventually(lambda: runner.orders.disowned)
+        runner.job = current
+        assert (kept(cluster), set(requested)) == ([digest], {digest})

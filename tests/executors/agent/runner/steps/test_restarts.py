@@ -1,0 +1,233 @@
+"""Programs that fail and are started again on their node, as real processes."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import signal
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from executors.jobs.logs import Logs
+from executors.machine import host
+from executors.process import control as process_control
+from statemachine.commands.cluster import ChangeSetting
+from statemachine.commands.jobs import FailJob, RestartJob, StopJob
+from statemachine.commands.peers import DrainGpu, DrainPeer
+from statemachine.commands.work import CancelWork
+from statemachine.schema.jobs import Actual, Job
+from statemachine.schema.work import WorkStatus
+from statemachine.settings.templates import Restart
+from statemachine.types import Needs
+from tests.executors.agents import OPTIONS, WAIT, Node, node, program
+from tests.executors.machine.gpu.test_nvml import ScriptedGpus
+from tests.executors.memory import QUICK, eventually
+from tests.executors.restarting import FLAKY, LATER, SOON, place, restarting, starts
+
+
+async def test_a_program_that_fails_twice_and_then_does_well_is_one_job_that_counts_once(tmp_path: Path) -> None:
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 3, SOON)
+        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+        work, row = one.cluster.work("w"), one.cluster.state.jobs[job.job]
+        assert (work.attempts, work.counts, work.failed_on) == (1, {"games": 5}, ())
+        assert len(one.cluster.jobs_of("w")) == 1
+        assert row.restarts.count == 2
+        assert row.restarts.error_class == "cuda"
+        assert "start 2 was in vain" in row.restarts.error
+        (output,) = row.outputs
+        made = one.agent.context.blobs.path(output.digest)
+        assert made is not None
+        assert made.read_text() == "games of start 3"
+        assert len(one.cluster.state.artifacts) == 1, "what the failed ones made is nowhere"
+        folders = [f"w.1-{job.fence}", f"w.1-{job.fence}.1", f"w.1-{job.fence}.2"]
+        assert starts(tmp_path) == folders, "each in a folder of its own"
+        assert work.metrics == {"steps": "123"}, "and from the checkpoint of the one before"
+        # They go once the report is answered.
+        await eventually(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
+        assert one.cluster.state.peers["n1"].failures == 0
+        status = one.agent.status()
+        assert (status.started, status.restarted, status.completed, status.failed) == (1, 2, 1, 0)
+        assert Logs(tmp_path).tail("w.1") == "start 3\n"
+        await eventually(lambda: not one.agent.runners)
+        assert not one.agent.context.state_db.entries()
+
+
+async def test_a_program_that_never_does_well_is_reported_once_with_the_evidence_of_its_last_start(
+    tmp_path: Path,
+) -> None:
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 99, SOON)
+        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        row = one.cluster.state.jobs[job.job]
+        assert row.error_class == "cuda"
+        assert row.error.startswith("after 2 restarts on its node: it exited with code 1")
+        assert "start 3 was in vain" in row.error
+        assert len(starts(tmp_path)) == 3
+        assert (one.cluster.work("w").attempts, one.cluster.work("w").failed_on) == (1, ("n1",))
+        assert one.cluster.state.peers["n1"].failures == 1, "one attempt, one failure"
+        assert one.agent.status().failed == 1
+
+
+ONCE = [
+    ("user", "import sys; sys.exit(3)", Restart(delay_ms=0, cap_ms=0), None),
+    ("oom", "raise MemoryError('big')", Restart(delay_ms=0, cap_ms=0), None),
+    ("no_output", "import sys; sys.exit(1)", Restart(delay_ms=0, cap_ms=0), {1: "verdict"}),
+    ("preempted", "import sys; sys.exit(75)", Restart(delay_ms=0, cap_ms=0), {75: "preempted"}),
+    ("user", "import os; os.kill(os.getpid(), 15)", Restart(delay_ms=0, cap_ms=0), None),
+    ("oom", "raise SystemExit('CUDA error: out of memory')", Restart(delay_ms=0, cap_ms=0), None),
+    ("infrastructure", "raise SystemExit('Input/output error')", None, None),
+]
+
+
+@pytest.mark.parametrize(("error_class", "code", "restart", "codes"), ONCE, ids=[row[0] for row in ONCE])
+async def test_what_would_end_like_that_again_is_reported_at_once(
+    tmp_path: Path, error_class: str, code: str, restart: Restart | None, codes: dict[int, Any] | None
+) -> None:
+    async with node(tmp_path) as one:
+        one.cluster.setting("template/t", program(code, restart=restart, exit_codes=codes or {}))
+        one.cluster.add("w", "t")
+        job = one.cluster.place("w", "n1")
+        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        assert one.cluster.state.jobs[job.job].error_class == error_class
+        assert not any(isinstance(command, RestartJob) for command in one.cluster.commands)
+
+
+async def test_a_killed_shim_is_followed_by_another_only_when_its_program_is_gone(tmp_path: Path) -> None:
+    async with node(tmp_path) as one:
+        one.cluster.setting("template/t", program(WAIT, restart=Restart(attempts=1, delay_ms=0, cap_ms=0)))
+        one.cluster.add("w", "t")
+        job = one.cluster.place("w", "n1")
+        await one.says(job.job, "up")
+        first = tmp_path / "jobs" / f"w.1-{job.fence}"
+        process = process_control.find_shim(first, host.boot_id())
+        assert process is not None
+        os.kill(process.pid, signal.SIGKILL)
+        await eventually(lambda: (tmp_path / "jobs" / f"w.1-{job.fence}.1" / "pids.json").exists())
+        assert not process_control.find_marked(first, "RINGRIFT_JOB_DIR")
+        assert one.cluster.state.jobs[job.job].actual is Actual.RUNNING
+
+
+async def test_a_restart_waits_until_the_memory_of_its_gpu_has_come_back(tmp_path: Path) -> None:
+    gpus = ScriptedGpus()
+    async with node(tmp_path, gpus=gpus) as one:
+        env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
+        one.cluster.setting("template/t", program(FLAKY, env=env, restart=SOON))
+        one.cluster.add("w", "t", needs=Needs(gpus=1))
+        gpus.used = 70 << 30
+        one.cluster.place("w", "n1", gpus=("GPU-0",))
+        await eventually(lambda: restarting(one))
+        await eventually(lambda: one.agent.node.unsettled)
+        passes = one.agent.status().index
+        await eventually(lambda: one.agent.status().index > passes + 2)
+        assert len(starts(tmp_path)) == 1
+        gpus.used = 100 << 20
+        await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
+
+
+async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) -> None:
+    async with node(tmp_path, gpus=ScriptedGpus()) as one:
+        env = {"TRIES": str(tmp_path / "tries"), "GOOD": "2"}
+        one.cluster.setting("template/t", program(FLAKY, env=env, restart=LATER))
+        one.cluster.add("w", "t", needs=Needs(gpus=1))
+        one.cluster.place("w", "n1", gpus=("GPU-0",))
+        await eventually(lambda: restarting(one))
+        one.cluster.must(DrainGpu("n1", "GPU-0", True, "xid 79"))
+        await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
+        assert "its GPU GPU-0 gets no new work" in one.cluster.state.jobs["w.1"].error
+
+
+def fail_others(one: Node, job: Job) -> None:
+    """Let so much fail on the node that it is held back."""
+    one.cluster.must(ChangeSetting("limits", '{"failures_before_hold":1}'))
+    one.cluster.add("other", "t")
+    other = one.cluster.place("other", "n1")
+    one.cluster.must(FailJob(other.job, other.fence, "oom", "a test"))
+
+
+ENDS = [
+    ("a stop", lambda one, job: one.cluster.must(StopJob(job.job, job.fence, "make room")), "make room"),
+    ("a drain", lambda one, job: one.cluster.must(DrainPeer("n1", True, "maintenance")), "drained"),
+    ("a node that is held back", fail_others, "held back"),
+    ("a cancelled item", lambda one, job: one.cluster.must(CancelWork("w", "not needed")), "not needed"),
+    (
+        "an agent that stops its jobs",
+        lambda one, job: one.agent.runners.stop_all("the node is stopping"),
+        "is stopping",
+    ),
+]
+
+
+@pytest.mark.parametrize(("end", "words"), [row[1:] for row in ENDS], ids=[row[0] for row in ENDS])
+async def test_the_end_of_a_wait_is_the_report_of_the_failure_that_was_waited_for(
+    tmp_path: Path, end: Any, words: str
+) -> None:
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 2, LATER)
+        await eventually(lambda: restarting(one))
+        end(one, job)
+        await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
+        row = one.cluster.state.jobs[job.job]
+        assert row.error_class == "cuda"
+        assert "it was not started again (" in row.error
+        assert words in row.error
+        assert "start 1 was in vain" in row.error
+        assert len(starts(tmp_path)) == 1
+        await eventually(lambda: not one.agent.runners)
+        saved = [a.kind for a in one.cluster.state.artifacts.values()]
+        assert saved == ([] if one.cluster.work("w").status is WorkStatus.CANCELLED else ["checkpoint"])
+
+
+async def test_a_job_that_is_given_away_while_it_waits_is_forgotten(tmp_path: Path) -> None:
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 2, LATER)
+        await eventually(lambda: restarting(one))
+        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        await eventually(lambda: not one.agent.runners)
+        assert len(starts(tmp_path)) == 1
+        assert not one.agent.context.state_db.entries()
+
+
+async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:
+    short = replace(QUICK, lease_ms={"default": 5_200}, grace_ms=100)
+    soon = Restart(attempts=2, on=("cuda",), delay_ms=1_500, cap_ms=1_500, jitter_percent=0)
+    narrow = dataclasses.replace(OPTIONS, margin_s=4.7)
+
+    async with node(tmp_path, timing=short, options=narrow) as one:
+        place(one, tmp_path, 2, soon)
+        await eventually(lambda: restarting(one))
+        one.cluster.cut = True
+        await eventually(lambda: one.agent.status().waiting == 0)
+        assert one.agent.status().reporting == 1
+        one.cluster.cut = False
+        await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
+        assert "its lease is over" in one.cluster.state.jobs["w.1"].error
+        assert len(starts(tmp_path)) == 1
+
+
+async def test_a_restart_asks_the_log_first_though_the_nodes_view_still_shows_the_job(tmp_path: Path) -> None:
+    soon = Restart(attempts=2, on=("cuda",), delay_ms=300, cap_ms=300, jitter_percent=0)
+
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 2, soon)
+        await eventually(lambda: restarting(one))
+        read, old = one.cluster.read, await one.cluster.read(lambda state: None)
+        stale = {}
+
+        async def behind(query: Any) -> Any:
+            if "view" not in stale:
+                stale["view"] = await read(query)
+            return stale["view"]
+
+        one.cluster.read = behind
+        await eventually(lambda: "view" in stale)
+        assert old.index <= stale["view"].index
+        one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        await eventually(lambda: one.agent.status().waiting == 0)
+        await eventually(lambda: one.agent.status().preparing == 0)
+        one.cluster.read = read
+        await eventually(lambda: not one.agent.runners)
+        assert len(starts(tmp_path)) == 1

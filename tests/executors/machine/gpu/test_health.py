@@ -1,0 +1,287 @@
+"""Suspect GPUs, and GPU memory of other programs."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from executors.agent.context import AgentOptions
+from executors.machine.disk_floor import DiskFloor
+from executors.machine.gpu.health import (
+    FAILED_ITEMS,
+    SLOW_SCANS,
+    Doubt,
+    GpuFailure,
+    SuspectGpus,
+    devices_to_blame,
+    foreign_memory,
+    job_of,
+    memory_of_jobs,
+    reported_gpu,
+    round_to_step,
+)
+from executors.machine.gpu.nvml import GpuReading, NvmlScanner
+from executors.machine.gpu.xids import CATALOG, DrainSpan, _numbers
+from executors.machine.host import metal
+from statemachine.commands.jobs import CompleteJob
+from statemachine.commands.peers import JoinPeer, RecordHeartbeats
+from statemachine.schema.jobs import Actual, Desired, Job
+from statemachine.types import Beat, Gpu, JobProgress, Needs, PeerFacts
+from tests.executors.agents import node as agent
+from tests.executors.agents import program
+from tests.executors.memory import eventually
+from tests.executors.nvml import Driver
+from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started, template
+
+
+def test_an_xid_is_a_doubt_at_once_until_the_cluster_knows() -> None:
+    suspects = SuspectGpus()
+    suspects.event("GPU-0", 79)
+    assert suspects.doubts["GPU-0"].reason.startswith("xid 79: ")
+    assert "restart the machine" in suspects.doubts["GPU-0"].reason
+    suspects.drained("GPU-0")
+    suspects.drained("GPU-0")
+    assert suspects.doubts == {}
+
+
+@pytest.mark.parametrize(
+    ("xids", "drain"),
+    [
+        ((8, 13, 31, 32, 43, 45, 63, 69, 94, 100, 154), DrainSpan.NONE),
+        ((48, 62, 64, 74, 79, 95, 109, 119, 149), DrainSpan.FOR_A_WHILE),
+        ((54, 78), DrainSpan.UNTIL_LIFTED),
+        ((0, 56, 61, 9999), DrainSpan.FOR_A_WHILE),
+    ],
+)
+def test_an_xid_drains_a_gpu_when_nvidia_says_that_it_needs_more_than_a_new_start_of_the_program(
+    xids: tuple[int, ...], drain: DrainSpan
+) -> None:
+    for xid in xids:
+        suspects = SuspectGpus()
+        suspects.event("GPU-0", xid)
+        assert [doubt.until_lifted for doubt in suspects.doubts.values()] == {
+            DrainSpan.NONE: [],
+            DrainSpan.FOR_A_WHILE: [False],
+            DrainSpan.UNTIL_LIFTED: [True],
+        }[drain], xid
+
+
+def test_a_lesser_doubt_does_not_take_the_place_of_a_greater_one() -> None:
+    suspects = SuspectGpus()
+    suspects.event("GPU-0", 54)
+    suspects.event("GPU-0", 79)
+    suspects.blame({"GPU-0": "cuda"})
+    for _ in range(SLOW_SCANS):
+        suspects.clocks("GPU-0", "power brake")
+    assert suspects.doubts["GPU-0"].until_lifted
+
+
+def test_every_xid_has_one_advice() -> None:
+    listed = [xid for _, _, numbers in CATALOG for part in numbers.split() for xid in _numbers(part)]
+    assert len(listed) == len(set(listed))
+
+
+def test_slow_clocks_are_a_doubt_when_they_last() -> None:
+    suspects = SuspectGpus()
+    for _ in range(SLOW_SCANS - 1):
+        suspects.clocks("GPU-0", "power brake")
+    suspects.clocks("GPU-0", "")
+    for _ in range(SLOW_SCANS - 1):
+        suspects.clocks("GPU-0", "power brake")
+    assert not suspects.doubts
+    suspects.clocks("GPU-0", "power brake")
+    assert "power brake" in suspects.doubts["GPU-0"].reason
+
+
+def grant(work: str, gpus: tuple[str, ...] = ("gpu0",), at_ms: int = 5_000) -> Job:
+    return Job(
+        job=f"{work}.1", work=work, work_type="t", config="", peer="a", incarnation=1, fence=1, desired=Desired.STOP,
+        actual=Actual.FAILED, granted_at_ms=at_ms, lease_ms=1, renewed_at_ms=0, needs=Needs(), timeout_ms=0, gpus=gpus,
+    )  # fmt: skip
+
+
+def test_items_that_fail_over_cuda_in_a_row_with_no_success_in_between_are_compared() -> None:
+    suspects = SuspectGpus()
+    for n in range(FAILED_ITEMS):
+        assert not suspects.to_compare()
+        suspects.ended(grant(f"w{n}", ("gpu0", "gpu1")), "run", succeeded=False, over_cuda=True)
+        suspects.ended(grant("by", ("gpu1",)), "run", succeeded=True, over_cuda=False)
+        suspects.ended(grant("stopped"), "run", succeeded=False, over_cuda=False)
+    assert suspects.to_compare() == {"gpu0": tuple(GpuFailure(f"w{n}", "run", 5_000) for n in range(FAILED_ITEMS))}
+    assert not suspects.doubts
+    suspects.blame({"gpu0": "cuda: it"})
+    assert (suspects.doubts, suspects.to_compare()) == ({"gpu0": Doubt("cuda: it")}, {})
+
+
+def test_one_item_that_fails_again_and_again_says_nothing_about_the_device() -> None:
+    suspects = SuspectGpus()
+    for _ in range(10):
+        suspects.ended(grant("w"), "run", succeeded=False, over_cuda=True)
+    assert not suspects.to_compare()
+
+
+def fleet() -> Cluster:
+    return given(template("run"), template("other"), node("a", gpus=2), node("b", gpus=1))
+
+
+def on_gpu(cluster: Cluster, work: str, peer: str, gpu: str, program: str = "run") -> None:
+    cluster.do(item(work, template=program, needs=Needs(gpus=1)), bound(work, peer, gpus=(gpu,)), started(work))
+
+
+def blamed(cluster: Cluster, *templates: str) -> dict[str, str]:
+    failures = tuple(GpuFailure(f"f{n}", name, 1_000) for n, name in enumerate(templates))
+    return devices_to_blame(cluster.state, "a", {"gpu0": failures})
+
+
+def test_a_program_that_fails_on_other_gpus_as_well_is_to_blame_and_no_device() -> None:
+    for peer, gpu in (("a", "gpu1"), ("b", "gpu0")):
+        for error_class in ("cuda", "user"):
+            cluster = fleet()
+            on_gpu(cluster, "w", peer, gpu)
+            cluster.do(failed("w", error_class))
+            assert not blamed(cluster, "run", "run", "run")
+            assert not blamed(cluster, "run", "other", "other")
+
+
+def test_a_device_is_to_blame_when_its_programs_work_on_other_gpus_meanwhile() -> None:
+    for peer, gpu in (("a", "gpu1"), ("b", "gpu0")):
+        cluster = fleet()
+        on_gpu(cluster, "w", peer, gpu)
+        assert not blamed(cluster, "run", "run", "run"), "it has only been started there"
+        job = cluster.job("w")
+        counted = JobProgress(job.job, job.fence, {"games": 1})
+        cluster.do(RecordHeartbeats((Beat(peer, 1, progress=(counted,)),)))
+        assert "f0, f1, f2" in blamed(cluster, "run", "run", "run")["gpu0"]
+        cluster.do(completed("w"))
+        assert blamed(cluster, "run", "run", "run")
+        assert not blamed(cluster, "other", "other", "other")
+
+
+def test_what_happened_on_the_same_device_or_before_says_nothing_of_other_devices() -> None:
+    cluster = fleet()
+    on_gpu(cluster, "w", "a", "gpu0")
+    cluster.do(completed("w"))
+    assert not blamed(cluster, "run", "run", "run")
+    on_gpu(cluster, "v", "b", "gpu0")
+    cluster.do(completed("v"))
+    late = tuple(GpuFailure(f"f{n}", "run", cluster.now_ms + 1) for n in range(3))
+    assert not devices_to_blame(cluster.state, "a", {"gpu0": late})
+
+
+def test_a_device_on_which_several_programs_fail_is_to_blame_when_nothing_can_be_compared() -> None:
+    cluster = given(node("a", gpus=1))
+    assert not blamed(cluster, "run", "run", "run")
+    assert blamed(cluster, "run", "run", "other")
+    assert not devices_to_blame(cluster.state, "a", {})
+
+
+BROKEN = "raise SystemExit('RuntimeError: CUDA error: device-side assert triggered')"
+
+
+async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp_path: Path, driver: Driver) -> None:
+    """Real programs fail on a GPU; whether one of them drains it is decided by what the cluster knows of others."""
+    looking = AgentOptions(upkeep_every_s=0.05, tick_s=0.1, disk_floor=DiskFloor(0.0, 0))
+
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
+    async with agent(tmp_path / "n", options=looking, gpus=NvmlScanner()) as one:
+        cluster, suspects = one.cluster, one.agent.node.suspects
+        cluster.setting("template/broken", program(BROKEN))
+        for n in range(FAILED_ITEMS):
+            cluster.add(f"w{n}", "broken", needs=Needs(gpus=1))
+            job = cluster.place(f"w{n}", "n1", ("GPU-0",))
+            await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.FAILED)
+            assert cluster.state.jobs[job.job].error_class == "user"
+        await eventually(suspects.to_compare)
+        assert not cluster.state.peers["n1"].gpu_drains
+        cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", "http://n2:1", PeerFacts(gpus=(Gpu("GPU-9", "x", 1),))))
+        cluster.add("well", "broken", needs=Needs(gpus=1))
+        job = cluster.place("well", "n2", ("GPU-9",))
+        cluster.must(CompleteJob(job.job, job.fence, {"games": 1}))
+        await eventually(lambda: cluster.state.peers["n1"].gpu_drains)
+        (drain,) = cluster.state.peers["n1"].gpu_drains
+        assert (drain.gpu, "w0, w1, w2" in drain.reason) == ("GPU-0", True)
+
+
+GIB = 1 << 30
+
+
+def reading(used: int, *programs: tuple[int, int | None]) -> GpuReading:
+    return GpuReading(used * GIB, 80 * GIB, 40, 50, processes=programs)
+
+
+@pytest.mark.parametrize(
+    ("look", "busy", "foreign"),
+    [
+        (reading(1), False, 0),  # what a driver keeps for itself
+        (reading(9, (1, 8 * GIB)), True, 0),  # ours
+        (reading(9, (1, 4 * GIB), (2, 4 * GIB)), True, 4),  # ours and a stranger's
+        (reading(9, (2, 8 * GIB)), False, 8),
+        (reading(9, (2, None)), True, 0),  # it may be ours, by the pid of another namespace
+        (reading(9, (2, None)), False, 9),
+        (reading(30), True, 0),  # a container without a list of programs
+        (reading(30), False, 30),
+    ],
+)
+def test_memory_of_strangers_is_told_from_ours(look: GpuReading, busy: bool, foreign: int) -> None:
+    assert foreign_memory(look, lambda pid: pid == 1, busy) == foreign * GIB
+
+
+@pytest.mark.parametrize(
+    ("look", "foreign", "holders", "jobs"),
+    [
+        (reading(9, (1, 4 * GIB), (2, 3 * GIB), (1, GIB)), 3, ["a"], {"a": 5}),
+        (reading(9, (1, 4 * GIB), (3, 2 * GIB)), 0, ["a", "b"], {"a": 4, "b": 2}),
+        (reading(9, (2, 2 * GIB)), 2, ["a"], {"a": 7}),  # the driver does not name its program
+        (reading(9, (1, None)), 0, ["a"], {"a": 9}),
+        (reading(9), 0, ["a", "b"], {}),
+        (reading(9), 9, [], {}),
+    ],
+)
+def test_memory_is_told_by_job_where_that_is_known(
+    look: GpuReading, foreign: int, holders: list[str], jobs: dict[str, int]
+) -> None:
+    found = memory_of_jobs(look, foreign * GIB, holders, lambda pid: {1: "a", 3: "b"}.get(pid, ""))
+    assert found == {job: size * GIB for job, size in jobs.items()}
+
+
+def test_what_an_attempt_started_is_ours_however_deep_and_whatever_its_environment(tmp_path: Path) -> None:
+    inner = "import subprocess, sys; subprocess.run([sys.executable, '-c', sys.argv[1]], env={})"
+    leaf = "import os; print(os.getpid(), flush=True); input()"
+    environment = {"RINGRIFT_JOB_DIR": str(tmp_path / "jobs" / "w.1-3")}
+    with subprocess.Popen(
+        [sys.executable, "-c", inner, leaf],
+        env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+    ) as program:  # fmt: skip
+        assert program.stdout is not None
+        pid = int(program.stdout.readline())
+        assert pid != program.pid
+        assert job_of(pid, tmp_path / "jobs") == "w.1"
+        assert not job_of(pid, tmp_path / "job")
+        assert not job_of(pid, tmp_path / "other")
+        program.communicate("\n", timeout=20)
+    assert not job_of(pid, tmp_path / "jobs")
+
+
+def test_coarse_steps_are_told_again_only_when_a_value_has_really_moved() -> None:
+    assert [round_to_step(50, now, 25) for now in (38, 50, 62, 63, 0, 100)] == [50, 50, 50, 75, 0, 100]
+    assert [round_to_step(50, now, 25, up=False) for now in (62, 74, 100)] == [50, 50, 100]
+
+
+def test_the_cluster_is_told_of_a_device_in_steps_and_never_of_more_strangers_than_memory() -> None:
+    gpu = Gpu("GPU-0", "x", 8 * GIB)
+    first = reported_gpu(gpu, reading(2), int(1.6 * GIB), None)
+    assert (first.foreign_bytes, first.busy_percent, first.temperature_c) == (2 * GIB, 50, 50)
+    assert reported_gpu(gpu, reading(2), int(1.8 * GIB), first) == first
+    assert reported_gpu(gpu, reading(2), 0, first).foreign_bytes == 0
+    assert reported_gpu(gpu, reading(2), int(7.9 * GIB), None).foreign_bytes == 8 * GIB
+    assert reported_gpu(gpu, None, 0, first) == gpu
+
+
+def test_an_apple_machine_has_one_gpu_that_shares_its_memory_and_others_have_none() -> None:
+    (gpu,) = metal("Darwin", "arm64", "Apple M2 Pro", 32 * GIB)
+    assert (gpu.uuid, gpu.name, gpu.memory_bytes) == ("MPS-0", "Apple M2 Pro MPS", 24 * GIB)
+    assert metal("Darwin", "arm64", "", GIB)[0].name == "Apple MPS"
+    assert metal("Darwin", "x86_64", "Intel", GIB) == metal("Linux", "aarch64", "", GIB) == ()

@@ -1,0 +1,347 @@
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pynvml
+import pytest
+
+from executors.machine import host
+from executors.machine.gpu.nvml import HUNG, GpuReading, NvmlScanner, Scan, TimeLimitedScanner
+from statemachine.commands import decode_command, encode_command
+from statemachine.commands.peers import JoinPeer
+from statemachine.types import Gpu, PeerFacts
+from tests.executors.nvml import Driver
+from tests.support.cluster import eventually
+
+GIB = 1 << 30
+
+
+@pytest.fixture
+def gpus() -> Iterator[NvmlScanner]:
+    one = NvmlScanner()
+    yield one
+    one.close()
+
+
+def faults(scan: Scan) -> dict[str, str]:
+    return {gpu.uuid: gpu.fault for gpu in scan.gpus}
+
+
+def test_the_binding_finds_the_library_by_its_own_name(library: Path, tmp_path: Path) -> None:
+    (tmp_path / "script").write_text("device uuid=GPU-0\n")
+    environment = dict(os.environ) | {"LD_LIBRARY_PATH": str(library.parent), "FAKE_NVML": str(tmp_path / "script")}
+    code = (
+        "import json\nfrom executors.machine.gpu.nvml import NvmlScanner\n"
+        "print(json.dumps([gpu.uuid for gpu in NvmlScanner().scan().gpus]))"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", code], env=environment, capture_output=True, text=True, timeout=60, check=True
+    )
+    assert json.loads(done.stdout) == ["GPU-0"]
+
+
+def test_the_inventory_names_each_device_with_memory_driver_bus_and_power_limit(
+    driver: Driver, gpus: NvmlScanner
+) -> None:
+    driver.plays(
+        "driver version=550.54 cuda=12040", "device uuid=GPU-a name=H100 total=80 most=700", "device uuid=GPU-b"
+    )
+    scan = gpus.scan()
+    assert (scan.driver, scan.cuda, scan.absent) == ("550.54", "12.4", "")
+    assert scan.gpus[0] == Gpu("GPU-a", "H100", 80 * GIB, pci="00000000:01:00.0", power_limit_w=700)
+    assert [gpu.uuid for gpu in scan.gpus] == ["GPU-a", "GPU-b"]
+
+
+def test_a_reading_has_load_heat_power_errors_slow_clocks_and_programs(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays(
+        "device uuid=GPU-0 used=9 busy=93 heat=71 watts=640 throttle=73",
+        "process gpu=GPU-0 pid=11 used=5",
+        "process gpu=GPU-0 pid=12 used=-1",
+        "process gpu=GPU-0 pid=13 used=2 graphics=1",
+        "device uuid=GPU-1 plain=1",
+    )
+    readings = gpus.scan().readings or {}
+    programs = ((11, 5 * GIB), (12, None), (13, 2 * GIB))
+    slow = "hardware slowdown, thermal slowdown"
+    assert readings["GPU-0"] == GpuReading(9 * GIB, 80 * GIB, 93, 71, 640.0, 0, slow, programs)
+    assert readings["GPU-1"] == GpuReading(1 * GIB, 80 * GIB, None, 55, None, None, "", ())
+
+
+FAULTS = [
+    ("ecc=3", ""),  # contained, or long ago: the recovery action says when it matters
+    ("recovery=1", "asks for a reset of the device"),
+    ("recovery=2", "asks for a reboot"),
+    ("recovery=99", "recovery action 99"),
+    ("margin=-8", "shutdown limit"),
+    ("margin=-7", ""),
+    ("heat=101", "shutdown limit of 100 C"),
+    ("remap=1", "needs service"),
+    ("pending=1", ""),  # new jobs run on it as ever; the row is remapped with the next reset
+    ("pages=1", "retired pages"),
+    ("lost=1", "lost"),
+    ("heat=99 throttle=4", ""),
+    ("plain=1", ""),
+    ("untold=3", ""),
+    ("mig=1", "no instance"),
+]
+
+
+@pytest.mark.parametrize(("state", "word"), FAULTS)
+def test_a_bad_device_is_reported_with_its_reason_and_its_neighbours_are_offered(
+    driver: Driver, gpus: NvmlScanner, state: str, word: str
+) -> None:
+    driver.plays("device uuid=GPU-0", f"device uuid=GPU-1 {state}", "device uuid=GPU-2")
+    first, bad, last = (gpu.fault for gpu in gpus.scan().gpus)
+    assert (first, last) == ("", "")
+    assert (word in bad) if word else bad == ""
+
+
+def test_a_device_that_falls_off_the_bus_is_still_named_and_comes_back_after_its_reset(
+    driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("executors.machine.gpu.nvml.MIN_SESSION_S", 0.0)
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
+    gpus.scan()
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1 lost=1")
+    scan = gpus.scan()
+    assert faults(scan) == {"GPU-0": "", "GPU-1": "lost: GPU is lost"}
+    assert "GPU-1" not in (scan.readings or {})
+    driver.plays("device uuid=GPU-0")
+    assert "not list it" in faults(gpus.scan())["GPU-1"]
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
+    assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
+
+
+def test_a_device_that_was_never_seen_whole_is_named_by_its_place(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays("device uuid=GPU-0 lost=1")
+    assert faults(gpus.scan()) == {"index-0": "lost: GPU is lost"}
+
+
+def test_a_driver_that_goes_away_makes_all_devices_lost_until_it_is_back(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays("device uuid=GPU-0")
+    gpus.scan()
+    driver.plays("driver gone")
+    assert faults(gpus.scan()) == {"GPU-0": "lost: NVML offers no device: Driver Not Loaded"}
+    driver.plays("device uuid=GPU-0")
+    assert faults(gpus.scan()) == {"GPU-0": ""}
+
+
+def test_a_driver_that_is_installed_and_shows_no_device_is_a_fault_until_it_does(
+    driver: Driver, gpus: NvmlScanner
+) -> None:
+    driver.plays("driver gone")
+    assert faults(gpus.scan()) == {"unseen": "driver: Driver Not Loaded"}
+    driver.plays("device uuid=GPU-0")
+    assert faults(gpus.scan()) == {"GPU-0": ""}
+
+
+def test_a_machine_without_a_driver_has_no_gpus_and_says_why(
+    monkeypatch: pytest.MonkeyPatch, gpus: NvmlScanner
+) -> None:
+    def absent() -> None:
+        raise pynvml.NVMLError(pynvml.NVML_ERROR_LIBRARY_NOT_FOUND)
+
+    monkeypatch.setattr(pynvml, "nvmlInit", absent)
+    scan = gpus.scan()
+    assert (scan.gpus, scan.absent) == ((), "NVML offers no device: NVML Shared Library Not Found")
+
+
+def test_a_critical_event_is_told_once(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays("device uuid=GPU-0")
+    gpus.scan()  # the first look only asks for events
+    driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=79 number=1")
+    assert gpus.scan().xids == (("GPU-0", 79),)
+    assert gpus.scan().xids == ()
+
+
+def test_a_lost_device_keeps_no_event_of_its_neighbours_from_being_seen(driver: Driver, gpus: NvmlScanner) -> None:
+    devices = ("device uuid=GPU-0 lost=1", "device uuid=GPU-1")
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
+    gpus.scan()
+    driver.plays(*devices, "event gpu=GPU-0 xid=79 number=1")
+    assert gpus.scan().xids == (("GPU-0", 79),)
+    for number in range(2, 7):
+        driver.plays(*devices, f"event gpu=GPU-1 xid=48 number={number}")
+        assert gpus.scan().xids == (("GPU-1", 48),)
+    assert driver.sessions() == 1
+
+
+def test_a_device_without_memory_figures_shares_the_machines_or_says_no_more_than_its_name(
+    driver: Driver, gpus: NvmlScanner
+) -> None:
+    driver.plays(
+        "device uuid=GPU-0 name=NVIDIA_GB10 untold=3",
+        "process gpu=GPU-0 pid=11 used=5",
+        "device uuid=GPU-1 name=Fake untold=4",
+        "device uuid=GPU-2 denied=1",
+    )
+    scan = gpus.scan()
+    assert [(gpu.uuid, gpu.name, gpu.memory_bytes, gpu.fault) for gpu in scan.gpus] == [
+        ("GPU-0", "NVIDIA_GB10", host.memory_bytes(), ""),
+        ("GPU-1", "Fake", GIB, ""),
+    ]
+    assert (scan.readings or {})["GPU-0"].used_bytes == 5 * GIB
+
+
+def test_memory_that_the_driver_reserves_is_not_in_use(
+    driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver.plays("device uuid=GPU-0 total=180 used=0.5 reserved=1.2")
+    reading = (gpus.scan().readings or {})["GPU-0"]
+    assert (reading.used_bytes, reading.total_bytes) == (GIB // 2, 180 * GIB)
+    found = pynvml._nvmlGetFunctionPointer
+
+    def old(name: str) -> object:
+        if name == "nvmlDeviceGetMemoryInfo_v2":
+            raise pynvml.NVMLError(pynvml.NVML_ERROR_FUNCTION_NOT_FOUND)
+        return found(name)
+
+    monkeypatch.setattr(pynvml, "_nvmlGetFunctionPointer", old)
+    assert (gpus.scan().readings or {})["GPU-0"].used_bytes == pytest.approx(1.7 * GIB)
+
+
+def test_of_memory_that_the_kernel_manages_only_what_programs_hold_is_in_use(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays("device uuid=GPU-0 name=GH200 total=96 used=70 numa=1", "process gpu=GPU-0 pid=11 used=5")
+    scan = gpus.scan()
+    assert scan.gpus[0].memory_bytes == 96 * GIB
+    assert (scan.readings or {})["GPU-0"].used_bytes == 5 * GIB
+
+
+def test_a_machine_all_of_whose_devices_are_somebody_elses_says_so(driver: Driver, gpus: NvmlScanner) -> None:
+    driver.plays("device uuid=GPU-0 denied=1", "device uuid=GPU-1 denied=1")
+    assert faults(gpus.scan()) == {"unseen": "driver: this node may use none of the 2 devices of the machine"}
+
+
+def test_a_function_that_nvml_has_no_more_is_replaced_or_said_once(
+    driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def gone(*_: object) -> None:
+        raise pynvml.NVMLError(pynvml.NVML_ERROR_FUNCTION_NOT_FOUND)
+
+    driver.plays("device uuid=GPU-0 heat=71 throttle=64")
+    monkeypatch.setattr(pynvml, "nvmlDeviceGetTemperature", gone)
+    monkeypatch.setattr(pynvml, "nvmlDeviceGetCurrentClocksThrottleReasons", gone)
+    reading = (gpus.scan().readings or {})["GPU-0"]
+    assert (reading.temperature_c, reading.slowdown, caplog.messages) == (71, "thermal slowdown", [])
+    monkeypatch.delattr(pynvml, "nvmlDeviceGetTemperatureV")
+    for _ in range(2):
+        assert (gpus.scan().readings or {})["GPU-0"].temperature_c is None
+    (message,) = caplog.messages
+    assert "nvmlDeviceGetTemperatureV or nvmlDeviceGetTemperature" in message
+
+
+def test_a_driver_that_can_answer_next_to_nothing_still_shows_its_devices(
+    driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    answered = (
+        "nvmlInit",
+        "Shutdown",
+        "ErrorString",
+        "GetCount",
+        "GetHandleByIndex",
+        "GetUUID",
+        "GetName",
+        "GetMemoryInfo",
+    )
+    found = pynvml._nvmlGetFunctionPointer
+
+    def old(name: str) -> object:
+        if not any(part in name for part in answered):
+            raise pynvml.NVMLError(pynvml.NVML_ERROR_FUNCTION_NOT_FOUND)
+        return found(name)
+
+    monkeypatch.setattr(pynvml, "_nvmlGetFunctionPointer", old)
+    driver.plays("device uuid=GPU-0 name=NVIDIA_GB10 untold=3")
+    assert gpus.scan().gpus == (Gpu("GPU-0", "NVIDIA_GB10", host.memory_bytes()),)
+
+
+def test_a_divided_device_is_offered_by_its_parts_and_lost_with_them(
+    driver: Driver, gpus: NvmlScanner, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("executors.machine.gpu.nvml.MIN_SESSION_S", 0.0)
+    parts = ("part uuid=MIG-a of=GPU-0 total=10 used=2", "part uuid=MIG-b of=GPU-0 total=10")
+    driver.plays("device uuid=GPU-0 mig=1", *parts, "device uuid=GPU-1", "process gpu=MIG-a pid=7 used=1")
+    scan = gpus.scan()
+    assert [(g.uuid, g.memory_bytes // GIB, g.part_of) for g in scan.gpus] == [
+        ("MIG-a", 10, "GPU-0"),
+        ("MIG-b", 10, "GPU-0"),
+        ("GPU-1", 80, ""),
+    ]
+    assert scan.gpus[0].name == "Fake_9000 MIG 1g.10gb"
+    assert (scan.readings or {})["MIG-a"].processes == ((7, GIB),)
+    driver.plays("device uuid=GPU-0 mig=1 lost=1", *parts, "device uuid=GPU-1")
+    assert faults(gpus.scan()) == {"MIG-a": "lost: GPU is lost", "MIG-b": "lost: GPU is lost", "GPU-1": ""}
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")  # somebody made it whole again
+    assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
+
+
+def test_every_scanned_device_fits_the_join_command() -> None:
+    command = JoinPeer("n", 1, "b", "worker", "", PeerFacts(gpus=(Gpu("MIG-1a-2b", "x", 1, "lost: y"),)))
+    assert decode_command(encode_command(command)) == command
+
+
+class ScriptedGpus(NvmlScanner):
+    """One device whose memory in use is set by the test."""
+
+    def __init__(self) -> None:
+        super().__init__(None)
+        self.used = 0
+
+    def scan(self) -> Scan:
+        return Scan((Gpu("GPU-0", "x", 80 << 30),), {"GPU-0": GpuReading(self.used, 80 << 30, None, None)})
+
+    def close(self) -> None:
+        return
+
+
+class Hanging(ScriptedGpus):
+    """A driver that answers when the test lets it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.may_answer = threading.Event()
+        self.may_answer.set()
+        self.closed = False
+
+    def scan(self) -> Scan:
+        assert self.may_answer.wait(60)
+        return super().scan()
+
+    def close(self) -> None:
+        self.closed = True
+
+
+def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> None:
+    hanging = Hanging()
+    patient = TimeLimitedScanner(hanging, 0.2)
+    assert faults(patient.scan()) == {"GPU-0": ""}
+    hanging.may_answer.clear()
+    for _ in range(2):
+        scan = patient.scan()
+        assert (faults(scan), scan.readings) == ({"GPU-0": HUNG}, {})
+    patient.close()
+    assert not hanging.closed
+    hanging.may_answer.set()
+    eventually(lambda: faults(patient.scan()) == {"GPU-0": ""}, "its answer", 10)
+    patient.close()
+    assert hanging.closed
+
+
+def test_a_driver_that_hangs_from_the_first_moment_keeps_no_node_from_starting() -> None:
+    hanging = Hanging()
+    hanging.may_answer.clear()
+    scan = TimeLimitedScanner(hanging, 0.0).scan()
+    assert (faults(scan), scan.absent) == ({"unseen": HUNG}, HUNG)
+    hanging.may_answer.set()
+
+
+def test_a_scan_that_fails_is_a_fault_and_does_not_end_the_agent(caplog: pytest.LogCaptureFixture) -> None:
+    scan = TimeLimitedScanner(NvmlScanner(None)).scan()
+    assert faults(scan)["unseen"].startswith("driver: the scan failed: AttributeError")
+    assert "event=gpu_scan_failed" in caplog.text
