@@ -14,14 +14,14 @@ import click
 
 from executors.text.suggestions import similar
 from ringrift_cluster import __version__
-from ringrift_cluster.cli.command import Command, Group
+from ringrift_cluster.cli.core.command import Command, Group
 from ringrift_cluster.old_clients import names as old_names
 
-#: the commands under each heading of `--help`: what it says of them, the module of this package and the name there
+#: the commands under each heading of `--help`: what it says of them, the module in `commands` and the name there
 COMMANDS = {
     "See what happens": {
         "status": ("Is all well? Alarms, games so far, champions.", "status", "status"),
-        "peers": ("The nodes: which are alive, busy, idle or drained.", "nodes", "peers"),
+        "peers": ("The nodes: which are alive, busy, idle or drained.", "peers", "peers"),
         "why": ("Why does a node idle, or an item wait?", "why", "why"),
         "doctor": ("Check this machine or a node, and show how to fix it.", "doctor", "doctor"),
         "jobs": ("What runs now, and on which node.", "work", "jobs"),
@@ -36,7 +36,7 @@ COMMANDS = {
     "Run programs": {
         "work": ("Items of the queue: add, list, cancel, try failed ones again.", "work", "app"),
         "search": ("Find the best parameters of a program (CMA-ES).", "searches", "app"),
-        "workload": ("Try a program once, or adopt the programs of a checkout.", "workload", "app"),
+        "workload": ("Try a program once, or adopt the programs of a checkout.", "workload.group", "app"),
     },
     "Compare models": {
         "elo": ("Ratings: which model is best.", "elo", "elo"),
@@ -51,17 +51,17 @@ COMMANDS = {
     "Stop and go on": {
         "pause": ("Start nothing new in the whole cluster.", "cluster", "pause"),
         "resume": ("End a pause.", "cluster", "resume"),
-        "drain": ("Give a node no new jobs; also stop those it has.", "nodes", "drain"),
-        "undrain": ("Let a node get jobs again.", "nodes", "undrain"),
-        "gpus": ("GPUs and why one gets no jobs; drain a single one.", "nodes", "gpus_app"),
+        "drain": ("Give a node no new jobs; also stop those it has.", "peers", "drain"),
+        "undrain": ("Let a node get jobs again.", "peers", "undrain"),
+        "gpus": ("GPUs and why one gets no jobs; drain a single one.", "gpus", "gpus_app"),
         "restart": ("Restart the process of a node; its jobs go on.", "cluster", "restart"),
         "shutdown": ("End the process of a node.", "cluster", "shutdown"),
-        "retire": ("Remove a node from the cluster for good.", "nodes", "retire"),
+        "retire": ("Remove a node from the cluster for good.", "peers", "retire"),
     },
     "Set up": {
         "demo": ("Try it: a whole cluster on this machine.", "serve", "demo"),
         "serve": ("Run a node on this machine.", "serve", "serve"),
-        "fleet": ("Make a cluster over SSH; add and update machines.", "fleet", "app"),
+        "fleet": ("Make a cluster over SSH; add and update machines.", "fleet.group", "app"),
         "games": ("Add games that you have to a config.", "games", "app"),
         "examples": ("Print a settings file, systemd unit, alerts, boards.", "examples", "examples"),
         "settings": ("How much is played: `settings change config/X weight=20`.", "settings", "app"),
@@ -76,8 +76,8 @@ COMMANDS = {
         "voters": ("Add, remove or replace a voter.", "voters", "voters_app"),
         "feature-level": ("Switch on what a new release brings.", "cluster", "feature_level"),
         "channels": ("Connections of followers to voters.", "cluster", "channels"),
-        "state": ("The replicated rows.", "voters", "state_app"),
-        "raft": ("Check the files of a stopped node; a lost majority.", "voters", "raft_app"),
+        "state": ("The replicated rows.", "state", "state_app"),
+        "raft": ("Check the files of a stopped node; a lost majority.", "raft", "raft_app"),
     },
 }
 
@@ -101,7 +101,7 @@ class Application(Group):
         if cmd_name not in self.commands:
             now = old_names.COMMANDS.get(cmd_name, cmd_name)
             for _, module, name in (section[now] for section in COMMANDS.values() if now in section):
-                found = getattr(import_module(f"ringrift_cluster.cli.{module}"), name)
+                found = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), name)
                 made = found if isinstance(found, click.Command) else Command(cmd_name, found, hidden=now != cmd_name)
                 self.add_command(made, cmd_name)
         return super().get_command(ctx, cmd_name)
@@ -133,7 +133,7 @@ def _version(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
 
 def _completion(ctx: click.Context, param: click.Parameter, wanted: bool) -> None:
     if wanted:
-        from ringrift_cluster.cli import completion
+        from ringrift_cluster.cli.core import completion
 
         (completion.install if param.name == "install_completion" else completion.show)()
         ctx.exit()
@@ -165,7 +165,7 @@ def run() -> None:
     """Run the command line; exits the process."""
     asked = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
     if asked.startswith("complete_"):
-        from ringrift_cluster.cli import completion
+        from ringrift_cluster.cli.core import completion
 
         raise SystemExit(not completion.answer_former(application(), asked.removeprefix("complete_")))
     for stream in (sys.stdout, sys.stderr):

@@ -19,7 +19,7 @@ Elsewhere, because packages that stand below this one need it, or because it is 
 | `capabilities` of a claim, `participants` of a tournament on hosts | second fields in `ringrift_cluster/protocol/` |
 | gauges whose names end in `_total` | `ringrift_cluster/api/routes/metrics.py` |
 | the root token in a variable for commands | `from_shell` in `ringrift_cluster/config/derived_config.py` |
-| files by which a shell completes commands | `answer_former` in `ringrift_cluster/cli/completion.py` |
+| files by which a shell completes commands | `answer_former` in `ringrift_cluster/cli/core/completion.py` |
 | the file of hosts | `ringrift_cluster/fleet/hosts_file.py` |
 | `ledger.sqlite` without its newer columns | `executors/agent/state_db.py` |
 """

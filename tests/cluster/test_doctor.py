@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from executors.machine.gpu.nvml import NvmlScanner, Scan
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.context import EXIT_NOT_FOUND, EXIT_USAGE
-from ringrift_cluster.cli.doctor import EXIT_CHECK_FAILED
+from ringrift_cluster.cli.commands.doctor import EXIT_CHECK_FAILED
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE
 from ringrift_cluster.protocol.doctor import DoctorCheck
 from statemachine.types import Gpu, PeerFacts
 from tests.support.cluster import TestCluster, eventually, free_ports

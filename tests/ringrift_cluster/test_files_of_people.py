@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from executors.agent.artifacts.object_store import StoreMisconfigured, credentials_in
-from ringrift_cluster.cli.context import read_text
-from ringrift_cluster.cli.work import _items_of
-from ringrift_cluster.cli.workload import _template
+from ringrift_cluster.cli.commands.work import _items_of
+from ringrift_cluster.cli.commands.workload.group import _template
+from ringrift_cluster.cli.core.context import read_text
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.security.secret_text import clean_secret

@@ -17,7 +17,7 @@ from executors.agent.artifacts.object_store import OWNER_OBJECT, Bucket, S3Objec
 from executors.storage.metadata import ArtifactMetadata, Orphan
 from ringrift_cluster.api.routes import orphans as routes
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.orphan_survey import merge, registrations
+from ringrift_cluster.cli.commands.orphan_survey import merge, registrations
 from ringrift_cluster.client import Client, Refused
 from ringrift_cluster.protocol.artifacts import MAX_UPLOAD_BYTES
 from statemachine.commands.artifacts import AddGames, AddHolder, ForgetArtifact, RegisterArtifact

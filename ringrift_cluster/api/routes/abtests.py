@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
-from ringrift_cluster.api.match_plans import (
+from ringrift_cluster.api.admission.match_plans import (
     PlanRows,
     cancel_plan,
     page_of_plans,
@@ -14,6 +13,7 @@ from ringrift_cluster.api.match_plans import (
     record_games,
     start_plan,
 )
+from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, Query
 from ringrift_cluster.api.reads import check_status, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.protocol.abtests import AbTest, AbTestCancel, AbTestGames, AbTestList, AbTestQuery, NewAbTest

@@ -7,9 +7,9 @@ import asyncio
 from fastapi import APIRouter
 
 from executors.text.suggestions import nearest
+from ringrift_cluster.api.admission.branches import population_of, specs_of
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, Query
-from ringrift_cluster.api.new_branches import population_of, specs_of
 from ringrift_cluster.api.reads import page_of, read_each, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, commit_all

@@ -14,11 +14,11 @@ from executors.agent.interactive.play import TooManyPlayed
 from executors.agent.interactive.show import NotShown, TooMany
 from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
+from ringrift_cluster.api.admission.players import named_model, short_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.forward import ForwardedRequest, as_response, forward_request
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.players import named_model, short_names
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routes.artifacts import checked
 from ringrift_cluster.api.routing import ApiRoute

@@ -5,9 +5,9 @@ from __future__ import annotations
 from fastapi import APIRouter
 from msgspec.structs import replace
 
+from ringrift_cluster.api.admission.match_plans import page_of_tests
+from ringrift_cluster.api.admission.players import Roster, short_names
 from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.match_plans import page_of_tests
-from ringrift_cluster.api.players import Roster, short_names
 from ringrift_cluster.api.reads import check_status, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, id_of, record_act

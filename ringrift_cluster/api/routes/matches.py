@@ -6,8 +6,8 @@ import asyncio
 
 from fastapi import APIRouter
 
+from ringrift_cluster.api.admission.players import CHAMPION, GENERATION, Roster
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.players import CHAMPION, GENERATION, Roster
 from ringrift_cluster.api.reads import page_of, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit_once

@@ -5,10 +5,10 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from executors.jobs.templates import seed_of
+from ringrift_cluster.api.admission.players import Roster, named_model, short_names
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.players import Roster, named_model, short_names
 from ringrift_cluster.api.reads import check_status, page_of, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once

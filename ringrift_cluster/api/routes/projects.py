@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from fastapi import APIRouter
 
-from ringrift_cluster.api import versions
+from ringrift_cluster.api.admission import versions
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state

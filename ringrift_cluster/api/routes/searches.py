@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from executors.engines import heuristic_weights
 from executors.text.suggestions import nearest
+from ringrift_cluster.api.admission.work import completed, misfits, to_command
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_sentence
-from ringrift_cluster.api.new_items import completed, misfits, to_command
 from ringrift_cluster.api.reads import page_of, read_state, unknown_config
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, id_of

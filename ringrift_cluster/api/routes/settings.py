@@ -11,7 +11,7 @@ from msgspec import Raw
 from executors.drivers.ssh.address import address_of
 from executors.jobs import output_patterns, templates
 from executors.text.suggestions import nearest
-from ringrift_cluster.api import setting_names, versions
+from ringrift_cluster.api.admission import setting_names, versions
 from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import ADMIN, READ, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.feature_levels import level_sentence

@@ -7,9 +7,7 @@ import asyncio
 from fastapi import APIRouter
 from msgspec import structs
 
-from ringrift_cluster.api.context import Services
-from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.match_plans import (
+from ringrift_cluster.api.admission.match_plans import (
     PlanRows,
     cancel_plan,
     page_of_plans,
@@ -18,6 +16,8 @@ from ringrift_cluster.api.match_plans import (
     record_games,
     start_plan,
 )
+from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.dependencies import READ, SUBMIT, Body, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import check_status, split_commas
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.monitoring.ratings import INTERVAL_ERROR

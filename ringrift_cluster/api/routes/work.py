@@ -9,10 +9,8 @@ from typing import Annotated
 import msgspec
 from fastapi import APIRouter
 
-from ringrift_cluster.api.call import Call
-from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
-from ringrift_cluster.api.errors import rejection_problem
-from ringrift_cluster.api.new_items import (
+from ringrift_cluster.api.admission.players import short_names
+from ringrift_cluster.api.admission.work import (
     Notes,
     completed,
     decode_items,
@@ -21,8 +19,10 @@ from ringrift_cluster.api.new_items import (
     misfits,
     to_command,
 )
+from ringrift_cluster.api.call import Call
+from ringrift_cluster.api.dependencies import NODE, READ, SUBMIT, Body, CurrentCall, CurrentState, Query
+from ringrift_cluster.api.errors import rejection_problem
 from ringrift_cluster.api.openapi import refuses
-from ringrift_cluster.api.players import short_names
 from ringrift_cluster.api.reads import check_status, page_of, read_state, split_commas
 from ringrift_cluster.api.routing import ApiRoute, DecodedBy
 from ringrift_cluster.api.writes import REQUEST_ID, commit, commit_once, id_of, propose

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.routes.schedule import schedule_of
-from ringrift_cluster.cli.schedule import _lines
+from ringrift_cluster.cli.commands.schedule import _lines
 from ringrift_cluster.scheduler.curriculum import progress
 from statemachine.commands.jobs import ReportJob
 from tests.ringrift_cluster.api.conftest import CONFIG

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from ringrift_cluster.api.context import Services
-from ringrift_cluster.cli.output import emit
-from ringrift_cluster.cli.voters import voter_lines
+from ringrift_cluster.cli.commands.voters import voter_lines
+from ringrift_cluster.cli.render.output import emit
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
 from statemachine.replica import NEVER_MS, ReplicaStatus
 from tests.support.memory_replica import MemoryReplica

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster.cli import certs
+from ringrift_cluster.cli.commands import certs
 from ringrift_cluster.client.defaults import OwnCluster
 from tests.ringrift_cluster.security.test_tls import shakes_hands
 

@@ -14,7 +14,7 @@ import pytest
 from ringrift_cluster import __version__
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.context import advice
+from ringrift_cluster.cli.core.context import advice
 from ringrift_cluster.client import Problem, Unreachable
 from ringrift_cluster.config.node_settings import Settings
 from ringrift_cluster.old_clients import names as old_names

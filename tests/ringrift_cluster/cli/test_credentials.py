@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.context import secured
+from ringrift_cluster.cli.core.context import secured
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter, services_of
 from tests.support.served import served

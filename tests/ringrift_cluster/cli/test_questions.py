@@ -17,7 +17,7 @@ from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.history import day_of
+from ringrift_cluster.cli.commands.history import day_of
 from ringrift_cluster.monitoring.history_store import HistoryStore
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob

@@ -21,10 +21,11 @@ from rich.cells import cell_len
 from executors.jobs.job_dir import file_name
 from executors.jobs.logs import Logs
 from ringrift_cluster.api.app import create_app
-from ringrift_cluster.cli import context
 from ringrift_cluster.cli.app import app
-from ringrift_cluster.cli.output import _folded, one_line, short, size, span
-from ringrift_cluster.cli.work import bytes_of
+from ringrift_cluster.cli.commands.work import bytes_of
+from ringrift_cluster.cli.core import context
+from ringrift_cluster.cli.render.format import one_line, short, size, span
+from ringrift_cluster.cli.render.output import _folded
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
 from ringrift_cluster.adoption import project
-from ringrift_cluster.api.new_items import Notes, misfit
+from ringrift_cluster.api.admission.work import Notes, misfit
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.work_defaults import complete, stage_problem

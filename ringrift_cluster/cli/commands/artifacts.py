@@ -1,0 +1,127 @@
+"""Commands for files and their copies on the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated
+
+from ringrift_cluster.cli.commands import orphans
+from ringrift_cluster.cli.commands.removals import remove_artifacts
+from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.context import CliCall, Limit, Reason, note_others
+from ringrift_cluster.cli.render.format import many, short, size
+from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.render.table import Cells, Printable, Table
+from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus
+
+app = Group(help="Files: where they are, and missing copies.")
+app.command("remove")(remove_artifacts)
+
+#: what a node holds
+HELD: Cells = {
+    "quota": lambda row: size(row.quota_bytes) if row.quota_bytes else "",
+    "doubted": lambda row: row.doubted or "",
+    "what": lambda row: [f"{share.files} {share.kind} {share.config}".strip() for share in row.shares],
+}
+
+After = Annotated[str, Option(help="Continue there: the value that the last answer gave.")]
+
+
+@app.command("list")
+def list_(
+    call: CliCall,
+    kind: Annotated[str, Option(help="Only files of this kind (games, model, ...).")] = "",
+    config: Annotated[str, Option(help="Only files of this game config.")] = "",
+    node: Annotated[str, Option(help="Only files that this node holds.")] = "",
+    limit: Limit = 100,
+    after: After = "",
+) -> None:
+    """List files, newest first, and the nodes that have them."""
+    found = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
+    columns = "digest kind config size=size_bytes:bytes holders doubted"
+    note = f"{many(found.total, 'file')} in all{_more(found.next)}"
+    call.emit_list(found, columns, note=note, config=config)
+    if kind and not found.artifacts:
+        note_others("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
+
+
+def _more(after: str | int) -> str:
+    return f"; go on with --after {after}" if after else ""
+
+
+@app.command()
+def manifest(
+    call: CliCall,
+    node: Annotated[str, Argument(help="The node; without it a summary of all nodes.")] = "",
+    limit: Limit = 100,
+    after: After = "",
+) -> None:
+    """List the files of one node, or a summary of all nodes."""
+    if node:
+        call.emit(call.client.node_files(node, limit=limit, after=after), _node_file_lines)
+    else:
+        found = call.client.manifest(limit=limit, after=after)
+        columns = "node=node_id status files size=size_bytes:bytes quota doubted what"
+        note = f"{many(found.total_files, 'file')} in all{_more(found.next)}"
+        call.emit_list(found, columns, HELD, note=note)
+
+
+def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
+    yield Table.of(
+        value.files,
+        "digest=hash type board players games size:bytes path note",
+        {
+            "players": lambda row: row.players or "",
+            "games": lambda row: row.game_count or "",
+            "path": lambda row: row.path if row.path != row.hash else "",
+            "note": lambda row: "doubted" if row.doubted else "",
+        },
+    )
+    held = value.manifest
+    yield f"{held.node_id} holds {many(held.files, 'file')}, {size(held.size_bytes)}" + _more(value.next)
+
+
+@app.command()
+def status(
+    call: CliCall,
+    after: Annotated[int, Option(help="Continue there: the value that the last answer gave.", min=0)] = 0,
+) -> None:
+    """Show missing copies, lost and damaged files. Also what the asked node copies now."""
+    call.emit(call.client.sync_status(after=after), _sync_lines)
+
+
+def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
+    missing = f"{many(len(value.missing), 'copy', 'copies')} missing, {size(value.missing_bytes)}"
+    yield f"{value.state}: {missing}{_more(value.next)}"
+    if value.missing:
+        yield Table.of(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
+    for digest in value.lost:
+        yield f"lost: {digest} is on no node that is there"
+    for row in value.doubted:
+        yield f"doubted: {row.digest} of {', '.join(row.holders)}"
+    rooms = (
+        f"{r.node_id} {size(r.held_bytes)}/{size(r.quota_bytes) if r.quota_bytes else '-'}" for r in value.storage_nodes
+    )
+    yield f"storage: {', '.join([*rooms, *value.stores]) or 'no node'}"
+    own = value.node
+    if own is not None:
+        fetching = ", ".join(f"{short(one.digest)} {size(one.received_bytes)}" for one in own.fetching)
+        yield (
+            f"{value.node_id}: {many(own.files, 'file')}, {size(own.used_bytes)}; "
+            f"{many(own.waiting, 'copy', 'copies')} to make, fetching "
+            f"{fetching or 'nothing'}, {own.copied} copied, {own.sent} sent, {own.evicted} evicted"
+        )
+        if own.last_error:
+            yield f"{value.node_id} said last: {own.last_error}"
+
+
+@app.command()
+def sync(call: CliCall, reason: Reason = "") -> None:
+    """Have every node check its files now and make missing copies."""
+    call.emit(call.client.sync(reason=reason), outcome_line("every node looks at its files now"))
+
+
+app.command()(orphans.orphans)
+app.command()(orphans.register)
+app.command()(orphans.purge)
+app.command("claim-bucket")(orphans.claim_bucket)

@@ -1,0 +1,250 @@
+"""Commands to back up the state and the models of a cluster into a file, and to start a new cluster from one."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, BinaryIO
+
+from msgspec import Struct
+
+from executors.storage.disk_errors import trouble_with
+from executors.storage.durable_files import sync_descriptor, sync_directory
+from executors.storage.store import BlobStore
+from ringrift_cluster.cli.commands import backup_files
+from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, fail, why_unusable
+from ringrift_cluster.cli.render.format import size
+from ringrift_cluster.cli.render.output import emit, print_text
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.client import Client
+from ringrift_cluster.config.members import Member, SettingsError, parse_member
+from ringrift_cluster.raft import backup_archive
+from ringrift_cluster.raft.backup_archive import ArchiveWriter, BackupFile, BackupManifest, Contents
+from statemachine.machine import StateMachine
+from statemachine.snapshot_format import Header, SnapshotDamaged, read
+from statemachine.types import VoterInfo
+
+if TYPE_CHECKING:
+    from ringrift_cluster.raft.recovery import NewCluster
+
+#: how long a request for an artifact is retried; the node may first have to fetch it from another node or a bucket
+DOWNLOAD_RETRY_S = 600.0
+
+
+class Backup(Struct, frozen=True):
+    """A verified backup file, and the log entry up to which it has the state."""
+
+    file: str
+    cluster_id: str
+    index: int
+    term: int
+    digest: str
+    rows: int
+    size_bytes: int
+    #: the artifacts in it, and those that could not be fetched
+    files: tuple[BackupFile, ...] = ()
+    missing: tuple[BackupFile, ...] = ()
+
+
+def backup(
+    call: CliCall,
+    file: Annotated[Path, Argument(help="Where it goes; an earlier file of that name is replaced once it is whole.")],
+    with_files: Annotated[
+        bool, Option("--with-files", help="Include champions, kept models and the project code in use.")
+    ] = False,
+    allow_missing: Annotated[
+        bool, Option("--allow-missing", help="With --with-files: write the backup even if one of those is unavailable.")
+    ] = False,
+) -> None:
+    """Copy the whole state of a running cluster into a file, optionally with its models and code.
+
+    It holds everything that was acknowledged before the command began. The file is verified before it gets its name.
+
+    Exit code 3: the cluster or a required file is unavailable; an earlier backup of that name is kept.
+    """
+    if allow_missing and not with_files:
+        raise fail("--allow-missing applies only to a backup with files; add --with-files.", EXIT_USAGE)
+    # One fixed name, so that the next backup removes what a killed one has left.
+    scratch = file.with_name(f"{file.name}.download")
+    draft, manifest = file.with_name(f"{file.name}.part"), BackupManifest()
+    try:
+        with call.connect() as client:
+            head, machine = _fetch_state(client.backup(), draft)
+        if with_files:
+            with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
+                manifest = _add_files(client, machine, draft, scratch)
+        if not allow_missing:
+            _refuse_missing(manifest)
+        draft.replace(file)
+        sync_directory(file.absolute().parent)
+    except OSError as error:
+        raise fail(f"the backup {file} cannot be written: {trouble_with(file, error)}.", EXIT_USAGE) from error
+    finally:
+        draft.unlink(missing_ok=True)
+    taken = Backup(
+        file=str(file),
+        cluster_id=head.cluster_id,
+        index=head.index,
+        term=head.term,
+        digest=head.chain.hex(),
+        rows=sum(head.rows.values()),
+        size_bytes=file.stat().st_size,
+        files=manifest.files,
+        missing=manifest.missing,
+    )
+    _warn_of_missing(manifest)
+    call.emit(taken, _backup_lines)
+
+
+@contextmanager
+def _new_private_file(path: Path) -> Iterator[BinaryIO]:
+    """Create a file that only its owner can read, like a data directory, and flush it to disk at the end."""
+    path.unlink(missing_ok=True)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as out:
+        yield out
+        out.flush()
+        sync_descriptor(out.fileno())
+
+
+def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMachine]:
+    with _new_private_file(draft) as out:
+        out.writelines(chunks)
+    try:
+        with draft.open("rb") as source:
+            return read(source)
+    except SnapshotDamaged as error:
+        raise fail(f"what arrived is no whole backup: {error}; take it again.", EXIT_UNAVAILABLE) from error
+
+
+def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> BackupManifest:
+    """Replace the snapshot in `draft` by an archive that contains it and the artifacts that its state needs."""
+    scratch.mkdir(mode=0o700, exist_ok=True)
+    snapshot, download = scratch / "state", scratch / "artifact"
+    try:
+        draft.replace(snapshot)
+        with _new_private_file(draft) as out:
+            archive = ArchiveWriter(out, snapshot)
+            manifest = backup_files.download(client, backup_files.select(machine.state), archive, download)
+            archive.finish(manifest)
+    finally:
+        snapshot.unlink(missing_ok=True)
+        download.unlink(missing_ok=True)
+        with suppress(OSError):
+            scratch.rmdir()
+    return manifest
+
+
+def _refuse_missing(manifest: BackupManifest) -> None:
+    if lines := [f"  {file}: {file.error}" for file in manifest.missing if file.required]:
+        advice = "Start a node that holds them, or add --allow-missing to write the backup without them."
+        heading = "no backup was written, because these required files cannot be fetched:"
+        raise fail("\n".join([heading, *lines, advice]), EXIT_UNAVAILABLE)
+
+
+def _warn_of_missing(manifest: BackupManifest) -> None:
+    for file in manifest.missing:
+        print_text(f"warning: the backup lacks {file}: {file.error}", err=True)
+
+
+def _backup_lines(value: Backup) -> Iterable[Printable]:
+    yield f"{value.file} holds cluster {value.cluster_id} as of entry {value.index}"
+    yield f"{value.rows} rows, {size(value.size_bytes)}"
+    yield f"digest {value.digest}"
+    yield from _file_lines(value.files)
+
+
+def _file_lines(files: Sequence[BackupFile]) -> Iterable[Printable]:
+    if files:
+        yield Table(("file", "size", "role"), [(file.digest[:12], size(file.size_bytes), file.role) for file in files])
+
+
+Tls = Annotated[bool, Option("--tls", help="That voter serves HTTPS: it is started with --tls-cert.")]
+
+
+def one_voter(text: str, option: str, *, tls: bool) -> Member:
+    """The first voter of a new cluster, as `id=host:port[/raft-port]`."""
+    if "," in text:
+        raise fail(
+            f"{option} takes one voter: a new cluster begins with one, and the others are added to it.", EXIT_USAGE
+        )
+    try:
+        member = parse_member(text)
+    except SettingsError as error:
+        raise fail(str(error), EXIT_USAGE) from error
+    if "=" not in text:
+        raise fail(f"{option} needs the voter's name as well: {option} NODE={text}", EXIT_USAGE)
+    return replace(member, scheme="https") if tls else member
+
+
+def first_voter(member: Member) -> VoterInfo:
+    return VoterInfo(member.id, member.raft_address, member.url)
+
+
+def restore(
+    file: Annotated[Path, Argument(help="A file that `backup` wrote.")],
+    data_dir: Annotated[Path, Option(help="The data directory of the new cluster's first voter.")],
+    cluster: Annotated[
+        str, Option("--cluster", metavar="NODE=HOST:PORT[/RAFT]", help="That voter; more are added once it runs.")
+    ],
+    tls: Tls = False,
+    as_json: Json = False,
+) -> None:
+    """Begin a new cluster from a backup. It has an id of its own, so nodes of the old one never mix with it.
+
+    Models and code in the backup are verified and stored in the data directory.
+
+    Exit code 2: the file is damaged, or the data directory holds a voter already; nothing is changed then.
+    """
+    from ringrift_cluster.raft.errors import RaftError
+    from ringrift_cluster.raft.recovery import restore as begin
+
+    member = one_voter(cluster, "--cluster", tls=tls)
+    contents = _load(file)
+    manifest = contents.manifest or BackupManifest()
+
+    def add_files() -> None:
+        if manifest.files:
+            folder = data_dir / "artifacts"
+            folder.mkdir(mode=0o700, exist_ok=True)
+            backup_archive.extract(file, manifest, BlobStore(folder))
+
+    try:
+        begun = begin(data_dir, first_voter(member), contents.header, contents.machine, add_files)
+    except SnapshotDamaged as error:
+        raise fail(f"the backup {file} changed while it was read: {error}; restore it again.", EXIT_USAGE) from error
+    except (RaftError, OSError) as error:
+        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+
+    def lines(_: object) -> Iterable[Printable]:
+        yield from _file_lines(manifest.files)
+        if contents.manifest is None:
+            yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
+        yield from next_steps(begun, member, data_dir)
+        yield "then run `ringrift-node retire NODE` for each node that is lost, so that no work waits for its files"
+
+    _warn_of_missing(manifest)
+    emit({**asdict(begun), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
+
+
+def _load(file: Path) -> Contents:
+    try:
+        return backup_archive.read(file)
+    except OSError as error:
+        raise fail(f"the backup {file} cannot be read ({trouble_with(file, error)}).", EXIT_USAGE) from error
+    except SnapshotDamaged as error:
+        raise fail(f"the backup {file} is damaged: {error}; use another one.", EXIT_USAGE) from error
+
+
+def next_steps(begun: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
+    """The new cluster, and how to start its voter."""
+    yield f"cluster {begun.cluster_id} begins at entry {begun.index} with {begun.rows} rows"
+    yield f"its one voter is {begun.node_id}"
+    if begun.kept:
+        yield f"the old files are in {begun.kept}"
+    where = f"{member.id}={member.address}/{member.raft_port}"
+    yield f"start it: `ringrift-node serve --node-id {member.id} --cluster {where} --data-dir {data_dir}`"
+    yield "with its other flags as before (certificates, secret, bind)"

@@ -1,0 +1,43 @@
+"""The command `cost`: what the machine time of the fleet cost, and what it brought."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Annotated
+
+from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.render.format import Quantity, span
+from ringrift_cluster.cli.render.lineage import cents_text, cost_text
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.protocol.costs import CostQuery, CostTable
+
+
+def cost(call: CliCall, hours: Annotated[float, Option(help="How far back.", min=0.1, max=168)] = 24) -> None:
+    """Show what the jobs of the last hours cost, by config and machine, and what a point of Elo did."""
+    call.emit(call.client.costs(CostQuery(hours=hours)), lambda value: _lines(value, call.client.status().branches))
+
+
+def _lines(value: CostTable, branches: Branches) -> Iterable[Printable]:
+    yield f"the last {span(value.hours * 3_600_000)}: {cost_text(value.total)}"
+    yield Table(
+        ["config", "node", "jobs", "machine time", "cents"],
+        (
+            [
+                called(row.config, branches),
+                row.node,
+                row.jobs,
+                span(row.cost.machine_ms),
+                Quantity(cents_text(row.cost)),
+            ]
+            for row in beside_parents(value.rows, lambda row: row.config, branches)
+        ),
+    )
+    spent: dict[str, int] = defaultdict(int)
+    for row in value.rows:
+        spent[row.config] += row.cost.cent_ms
+    for config, elo in beside_parents(value.elo.items(), lambda row: row[0], branches):
+        each = f", {spent[config] / 3_600_000 / elo:.2g} cents a point" if elo > 0 and spent[config] else ""
+        yield f"{called(config, branches)}: its champion has become {elo:+.0f} Elo stronger{each}"

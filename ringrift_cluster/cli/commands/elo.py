@@ -1,0 +1,46 @@
+"""The command `elo`: ratings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated
+
+from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.cli.render.branch_rows import Branches, beside_parents, called
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
+
+
+def elo(
+    call: CliCall,
+    config: Annotated[str, Argument(help="A game config; all of them when left out.", names="config")] = "",
+    history: Annotated[bool, Option("--history", help="Models alone, by generation.")] = False,
+) -> None:
+    """List ratings, best first."""
+    query = RankingQuery(config=config)
+    if history:
+        call.emit(call.client.elo_history(query), lambda value: _history_lines(value, call.client.status().branches))
+    else:
+        call.emit(call.client.elo(query), lambda value: _rating_lines(value, call.client.status().branches))
+
+
+def _history_lines(value: EloHistory, branches: Branches) -> Iterable[Printable]:
+    for config, rows in beside_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+        yield called(config, branches)
+        yield Table.of(rows, "generation elo:.0f +/-=stderr:.0f games status model")
+
+
+def _rating_lines(value: RankingTable, branches: Branches) -> Iterable[Printable]:
+    if not value.configs:
+        yield "no game config is known yet"
+    for config, rows in beside_parents(sorted(value.configs.items()), lambda row: row[0], branches):
+        yield called(config, branches)
+        yield Table.of(
+            rows,
+            "elo:.0f +/-=stderr:.0f games won=wins lost=losses drawn=draws player=participant generation status",
+            {
+                "generation": lambda row: row.generation if row.model else "",
+                "status": lambda row: row.status if row.anchored else f"{row.status} not comparable".strip(),
+            },
+        )

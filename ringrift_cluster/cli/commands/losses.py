@@ -1,0 +1,116 @@
+"""The command that shows the losses of trainings, and writes them for TensorBoard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from executors.jobs.job_dir import file_name
+from executors.storage.durable_files import write_atomically
+from executors.tracking import tensorboard as event_files
+from executors.tracking.recorder import run_folder
+from executors.tracking.tensorboard import Point
+from executors.types import Curve
+from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, Config, fail, note_unknown
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.client import Client, ClientError
+from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
+from statemachine.schema.jobs import LIVE_JOB, Job
+
+#: values of each loss, for a line and for a file
+FEW, MANY = 2, 2000
+
+
+class TrainingLosses(msgspec.Struct, frozen=True):
+    """A training, and where each of its losses began and ended. `file` is what was written for TensorBoard."""
+
+    run: str
+    node: str
+    state: str
+    steps: int = 0
+    losses: dict[str, tuple[float | None, float | None]] = {}
+    file: str = ""
+    problem: str = ""
+
+
+def losses(
+    call: CliCall,
+    config: Config,
+    last: Annotated[int, Option(help="How many trainings, the newest first.", min=1, max=200)] = 10,
+    tensorboard: Annotated[
+        Path | None, Option(help="Write them to this directory, for `tensorboard --logdir DIRECTORY`.")
+    ] = None,
+) -> None:
+    """Say where the losses of a config's trainings began and ended, also of the one that runs."""
+    jobs = _newest(call.client, config, last)
+    if not jobs:
+        note_unknown(call.client, config)
+        raise fail(f"{config} has no training yet; `ringrift-node pipeline {config}` says why.", EXIT_NOT_FOUND)
+    call.emit([_training(call.client, job, tensorboard) for job in jobs], lambda found: _lines(found, tensorboard))
+
+
+def _newest(client: Client, config: str, last: int) -> list[Job]:
+    """The last attempt of each training on each node that it was on."""
+    found = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
+    rows = sorted([*found.active_jobs, *found.ended_jobs], key=lambda job: -job.granted_at_ms)
+    by_place = {(job.work, job.peer): job for job in reversed(rows)}
+    items = list(dict.fromkeys(job.work for job in rows))[:last]
+    return [job for job in rows if job.work in items and by_place[job.work, job.peer] is job]
+
+
+def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
+    state = "runs" if job.actual in LIVE_JOB else str(job.actual)
+    try:
+        found = client.job_losses(job.job, most=MANY if folder else FEW)
+    except ClientError as error:
+        return TrainingLosses(job.work, job.peer, state, problem=str(error))
+    curves = {name: curve for name, curve in found.losses.items() if curve.steps}
+    if not curves:
+        return TrainingLosses(found.run, job.peer, state, problem="it has reported no losses")
+    file = ""
+    if folder is not None:
+        path = run_folder(folder.expanduser(), job.config, job.work)
+        path /= f"events.out.tfevents.{found.began_at_ms // 1000}.{file_name(job.job)}"
+        points = _points(found)
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            write_atomically(path, event_files.beginning(points[0].at_s) + event_files.encode(points))
+        except OSError as error:
+            raise fail(f"{path} cannot be written: {error.strerror}; name another directory.", EXIT_USAGE) from error
+        file = str(path)
+    steps = max(curve.steps[-1] for curve in curves.values())
+    ends = {name: (curve.values[0], curve.values[-1]) for name, curve in curves.items()}
+    return TrainingLosses(found.run, job.peer, state, steps, ends, file)
+
+
+def _points(found: JobLosses) -> list[Point]:
+    """The curves as a program reported them: what it said together is one point."""
+
+    def values(name: str, curve: Curve) -> Iterable[tuple[tuple[int, int], str, float]]:
+        for seconds, step, value in zip(curve.seconds, curve.steps, curve.values, strict=True):
+            yield (seconds, step), name, float("nan") if value is None else value
+
+    told = sorted((one for name, curve in found.losses.items() for one in values(name, curve)), key=lambda one: one[0])
+    return [
+        Point(step, found.began_at_ms / 1000 + seconds, {name: value for _, name, value in same})
+        for (seconds, step), same in groupby(told, key=lambda one: one[0])
+    ]
+
+
+def _lines(found: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
+    def course(row: TrainingLosses) -> str:
+        return row.problem or ", ".join(f"{name} {_said(first, end)}" for name, (first, end) in row.losses.items())
+
+    yield Table.of(found, "run node state steps losses", {"losses": course})
+    if folder is not None:
+        yield f"tensorboard --logdir {folder}"
+
+
+def _said(first: float | None, end: float | None) -> str:
+    words = ["nan" if value is None else f"{value:.4g}" for value in (first, end)]
+    return " to ".join(dict.fromkeys(words))

@@ -1,0 +1,246 @@
+"""Commands for orphans: stored files of another cluster that this cluster does not list."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Annotated
+
+import click
+from click.exceptions import Exit
+from msgspec import Struct
+
+from ringrift_cluster.cli.commands.orphan_survey import OrphanedFile, Survey, registrations, survey
+from ringrift_cluster.cli.core.command import Argument, Option
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_USAGE, CliCall, OfConfig, fail
+from ringrift_cluster.cli.render.format import many, size
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.cli.render.table import Cells, Printable, Table
+from ringrift_cluster.protocol.orphans import PAGE_FILES
+from statemachine.commands.orphans import RegisterOrphan
+from statemachine.schema.models import ModelStatus
+
+Digests = Annotated[list[str] | None, Argument(help="Only these files: digests, or their first digits.")]
+Holder = Annotated[str, Option("--node", help="Only this node, or this bucket (store:BUCKET/PREFIX).")]
+OfKind = Annotated[str, Option(help="Only files of this kind (games, model, ...); `unknown` if without metadata.")]
+DryRun = Annotated[bool, Option("--dry-run", help="List the affected files and change nothing.")]
+Yes = Annotated[bool, Option("--yes", help="Do not ask for confirmation.")]
+
+UNKNOWN = "unknown"
+#: programs choose a reader by the file name extension
+GAME_FILE_NAMES = {"sqlite": "games.db", "json": "games.jsonl", "zip": "games.npz"}
+
+
+class OrphanList(Struct, frozen=True):
+    files: list[OrphanedFile]
+    #: by node or bucket: why it could not be examined
+    skipped: dict[str, str]
+
+
+class OrphanChanges(Struct, frozen=True):
+    """The files that were registered or purged, or that would be in a dry run."""
+
+    files: list[OrphanedFile]
+    skipped: dict[str, str]
+    dry_run: bool
+    #: by digest: why the cluster rejected it
+    rejected: dict[str, str] = {}
+
+
+def orphans(
+    call: CliCall, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
+) -> None:
+    """List kept files of other clusters, on all nodes and in buckets."""
+    result = _survey(call, node)
+    files = _select(result.files, digests, kind, config)
+    call.emit(OrphanList(files, result.skipped), lambda _: _lines(files, "kept"))
+
+
+def register(
+    call: CliCall,
+    digests: Digests = None,
+    kind: Annotated[str, Option(help="For files without metadata: model or games.")] = "",
+    config: Annotated[str, Option(help="For files without metadata: their game config.", names="config")] = "",
+    games: Annotated[int, Option(help="For files without metadata: the number of games in each.", min=0)] = 0,
+    name: Annotated[str, Option(help="For files without metadata: the original file name.")] = "",
+    dry_run: DryRun = False,
+) -> None:
+    """Register the models and games of other clusters, with their config and provenance.
+
+    Files of other kinds are registered only if you specify their digests. Files without metadata also need --kind and
+    --config, and games need --games.
+    """
+    is_described = bool(kind or config or games or name)
+    if is_described and not (digests and config and kind == ("games" if games else "model")):
+        raise fail(
+            "Describe files without metadata as DIGEST... --kind model --config CONFIG, or as DIGEST... --kind games"
+            " --config CONFIG --games N.",
+            EXIT_USAGE,
+        )
+    result = _survey(call, "")
+    files = _select(result.files, digests)
+    if not digests:
+        files = [file for file in files if file.kind in ("model", "games") and file.config]
+    for file in files:
+        if is_described and file.kind:
+            raise fail(f"{file.digest[:12]} has metadata; register it without --kind and --config.", EXIT_USAGE)
+        if not is_described and not file.kind:
+            raise fail(f"{file.digest[:12]} has no metadata; specify --kind and --config.", EXIT_USAGE)
+    commands = [_described(file, kind, config, games, name) for file in files] if is_described else registrations(files)
+    rejected = {} if dry_run else _commit(call, commands)
+    registered = [file for file in files if file.digest not in rejected]
+    action = "would be registered" if dry_run else "registered"
+    call.emit(OrphanChanges(registered, result.skipped, dry_run, rejected), lambda _: _lines(registered, action))
+    if not dry_run:
+        _note_candidates(call, [command for command in commands if command.digest not in rejected])
+    if remaining := len(result.files) - len(files):
+        _note(f"{many(remaining, 'other file')} kept; see `ringrift-node artifacts orphans`")
+    for reason in dict.fromkeys(rejected.values()):
+        _note(f"not registered: {reason}")
+    if rejected:
+        raise Exit(EXIT_REFUSED)
+
+
+def _described(file: OrphanedFile, kind: str, config: str, games: int, name: str) -> RegisterOrphan:
+    name = name or (GAME_FILE_NAMES.get(file.file_format, "") if games else "")
+    counts = {"games": games} if games else {}
+    return RegisterOrphan(file.digest, file.size_bytes, kind, file.holders, config, name, counts)
+
+
+def _commit(call: CliCall, commands: Sequence[RegisterOrphan]) -> dict[str, str]:
+    """Register files, and return the reasons for rejections by digest."""
+    rejected: dict[str, str] = {}
+    for start in range(0, len(commands), PAGE_FILES):
+        batch = commands[start : start + PAGE_FILES]
+        results = call.client.register_orphans(batch).results
+        rejected |= {command.digest: row.detail for command, row in zip(batch, results, strict=True) if row.code}
+    return rejected
+
+
+def _note_candidates(call: CliCall, commands: Sequence[RegisterOrphan]) -> None:
+    """Explain how to promote a former cluster's champion that did not become the champion here."""
+    previous = [command for command in commands if command.status is ModelStatus.CHAMPION]
+    champions = call.client.status().champions if previous else {}
+    for command in previous:
+        if champions.get(command.config) != command.digest:
+            _note(
+                f"{command.digest[:12]} was the champion of {command.config} and is now a candidate; to skip its gating"
+                f" match, run `ringrift-node models promote {command.config} {command.digest[:12]} --reason recovered`"
+            )
+
+
+def purge(
+    call: CliCall,
+    digests: Digests = None,
+    node: Holder = "",
+    kind: OfKind = "",
+    config: OfConfig = "",
+    dry_run: DryRun = False,
+    yes: Yes = False,
+) -> None:
+    """Permanently delete kept files of other clusters. Files that this cluster lists are never deleted."""
+    result = _survey(call, node)
+    files = _select(result.files, digests, kind, config)
+    if dry_run or not files:
+        action = "would be deleted" if dry_run else "deleted"
+        call.emit(OrphanChanges(files, result.skipped, dry_run), lambda _: _lines(files, action))
+        return
+    holders = sorted({holder for file in files for holder in file.holders})
+    if unclaimed := [holder for holder in holders if holder in result.unclaimed]:
+        raise fail(f"{unclaimed[0]} belongs to another cluster; claim it, or select a --node.", EXIT_REFUSED)
+    models = many(sum(file.kind == "model" for file in files), "model")
+    unknown = sum(not file.kind for file in files)
+    _confirm(call, f"Permanently delete {_total(files)}, including {models} and {unknown} of unknown kind", yes=yes)
+    deleted: set[str] = set()
+    for holder in holders:
+        held = [file.digest for file in files if holder in file.holders]
+        for start in range(0, len(held), PAGE_FILES):
+            batch = held[start : start + PAGE_FILES]
+            deleted.update(call.client.purge_orphans(result.nodes[holder], batch, holder=holder).digests)
+    purged = [file for file in files if file.digest in deleted]
+    call.emit(OrphanChanges(purged, result.skipped, dry_run), lambda _: [f"{_total(purged)} deleted"])
+
+
+def claim_bucket(
+    call: CliCall,
+    bucket: Annotated[str, Argument(help="Only this bucket (store:BUCKET/PREFIX).")] = "",
+    yes: Yes = False,
+) -> None:
+    """Take over the buckets of a lost cluster. No file is deleted."""
+    result = _survey(call, bucket, note_unclaimed=False)
+    for holder, owner in result.unclaimed.items():
+        _confirm(call, f"Take over {holder}, so that cluster {owner} can no longer write to it", yes=yes)
+    claimed = [call.client.claim_bucket(result.nodes[holder], holder) for holder in result.unclaimed]
+    lines = [f"{row.holder} now belongs to this cluster" for row in claimed]
+    call.emit(claimed, lambda _: lines or ["no examined bucket belongs to another cluster"])
+
+
+def _confirm(call: CliCall, question: str, *, yes: bool) -> None:
+    if yes:
+        return
+    if call.as_json or not sys.stdin.isatty():
+        raise fail(f"{question}? Confirm with --yes.", EXIT_USAGE)
+    click.confirm(f"{question}?", abort=True, err=True)
+
+
+def _survey(call: CliCall, holder: str, *, note_unclaimed: bool = True) -> Survey:
+    result = survey(call.client, holder)
+    if holder and not result.nodes and not result.skipped:
+        raise fail(f"Unknown node or bucket: {holder}; see `ringrift-node artifacts manifest`.", EXIT_NOT_FOUND)
+    for name, reason in result.skipped.items():
+        _note(f"skipped {name}: {reason}")
+    for name, owner in result.unclaimed.items() if note_unclaimed else ():
+        _note(f"{name} belongs to cluster {owner}; if that cluster is gone, run `ringrift-node artifacts claim-bucket`")
+    return result
+
+
+def _select(
+    files: Sequence[OrphanedFile], digests: Sequence[str] | None, kind: str = "", config: str = ""
+) -> list[OrphanedFile]:
+    """Filter files. Exit unless each of `digests` identifies exactly one."""
+    selected = set()
+    for prefix in digests or ():
+        matches = [file.digest for file in files if prefix and file.digest.startswith(prefix.lower())]
+        if not matches:
+            raise fail(f"Unknown orphan: {prefix!r}; see `ringrift-node artifacts orphans`.", EXIT_NOT_FOUND)
+        if len(matches) > 1:
+            raise fail(f"{prefix!r} matches {len(matches)} orphans; specify more digits.", EXIT_USAGE)
+        selected.update(matches)
+    return [
+        file
+        for file in files
+        if (not digests or file.digest in selected)
+        and kind in ("", file.kind or UNKNOWN)
+        and config in ("", file.config)
+    ]
+
+
+def _details(file: OrphanedFile) -> str:
+    artifact, model = file.metadata.artifact, file.metadata.model
+    if model is not None:
+        return f"g{model.generation} {model.status}"
+    if artifact is not None:
+        return many(artifact.counts["games"], "game") if "games" in artifact.counts else artifact.name
+    return f"{file.file_format} {datetime.fromtimestamp(file.modified_ms / 1000, UTC):%Y-%m-%d %H:%MZ}".strip()
+
+
+_CELLS: Cells = {
+    "kind": lambda file: file.kind or UNKNOWN,
+    "details": _details,
+    "cluster": lambda file: file.metadata.cluster_id[:8],
+}
+
+
+def _lines(files: Sequence[OrphanedFile], action: str) -> Iterable[Printable]:
+    if files:
+        yield Table.of(files, "digest kind config details size=size_bytes:bytes cluster holders", _CELLS)
+    yield f"{_total(files)} {action}"
+
+
+def _total(files: Sequence[OrphanedFile]) -> str:
+    return f"{many(len(files), 'file')} ({size(sum(file.size_bytes for file in files))})"
+
+
+def _note(text: str) -> None:
+    print_text(f"ringrift-node: {text}", err=True)

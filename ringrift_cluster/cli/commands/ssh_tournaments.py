@@ -1,0 +1,95 @@
+"""Commands for tournaments on hosts with only an SSH server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated
+
+from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.context import CliCall, Params, Reason, name_and_value
+from ringrift_cluster.cli.render.format import many
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.protocol.ssh_tournaments import (
+    SshTournament,
+    SshTournamentCancelled,
+    SshTournamentRun,
+    SshTournamentStarted,
+)
+
+app = Group(help="Tournaments on hosts with only an SSH server.")
+
+
+@app.command("run")
+def run(
+    call: CliCall,
+    run_id: Annotated[str, Argument(help="Its name; the same run again adds nothing.")],
+    board: Annotated[str, Option(help="The board, such as square8.")],
+    tiers: Annotated[str, Option(help="Who plays: D1-D6, or names separated by commas.")],
+    num_players: Annotated[int, Option(help="Seats in a game.", min=2, max=8)] = 2,
+    hosts: Annotated[str, Option(help="Hosts, separated by commas; all when left out.")] = "",
+    games_per_matchup: Annotated[int, Option(help="Games of each pair.", min=1)] = 50,
+    games_per_shard: Annotated[int, Option(help="Games of one item; 0: a pair is one item.", min=0)] = 0,
+    seed: Annotated[int, Option(help="The first item's seed; each has another one.", min=0)] = 1,
+    job_timeout_sec: Annotated[float, Option(help="How long an attempt may run.")] = 21_600.0,
+    retries: Annotated[int, Option(help="Tries after the first one.", min=0, max=99)] = 3,
+    template: Annotated[str, Option(help="How a pair is played on a host.")] = "tournament",
+    param: Params = None,
+    dry_run: Annotated[bool, Option("--dry-run", help="Show the items and add nothing.")] = False,
+) -> None:
+    """Let every pair of participants play on hosts."""
+    wanted = SshTournamentRun(
+        run_id=run_id,
+        board=board,
+        num_players=num_players,
+        tiers=tiers,
+        hosts=tuple(name.strip() for name in hosts.split(",") if name.strip()),
+        games_per_matchup=games_per_matchup,
+        games_per_shard=games_per_shard,
+        seed=seed,
+        job_timeout_sec=job_timeout_sec,
+        retries=retries,
+        template=template,
+        params=dict(name_and_value(text, "--param") for text in param or ()),
+        dry_run=dry_run,
+    )
+    call.emit(call.client.ssh_tournament_run(wanted), _started_lines)
+
+
+def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
+    games = sum(item.games for item in value.items)
+    items = many(len(value.items), "item")
+    yield f"{value.run_id} {value.status}: {many(value.matchups, 'pair')}, {many(games, 'game')} in {items}"
+    yield f"hosts: {', '.join(value.hosts)}"
+    if value.status == "planned":
+        yield Table.of(value.items, "item=work_id a b games")
+
+
+@app.command("status")
+def status(call: CliCall, run_id: Annotated[str, Argument(help="The run's name; left out: all runs.")] = "") -> None:
+    """Show how far a run is, what its items wait for, and who won."""
+    if run_id:
+        call.emit(call.client.ssh_tournament_status(run_id), _tournament_lines)
+    else:
+        call.emit_list(call.client.ssh_tournaments(), "run=run_id status items_done items_total")
+
+
+def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
+    yield (
+        f"{value.run_id} is {value.status}: {value.items_done} of {value.items_total} items, "
+        f"{value.games_done} of {value.games_total} games"
+    )
+    yield Table.of(value.standings, "participant points won=wins drawn=draws lost=losses games")
+    yield Table.of(
+        value.items, "item=work_id pair status host tries=attempts reason", {"pair": lambda row: f"{row.a} {row.b}"}
+    )
+
+
+@app.command("cancel")
+def cancel(call: CliCall, run_id: Annotated[str, Argument(help="The run's name.")], reason: Reason = "") -> None:
+    """End a tournament. Running games are stopped, and results that were counted stay."""
+    call.emit(call.client.ssh_tournament_cancel(run_id, reason), _cancelled_lines)
+
+
+def _cancelled_lines(value: SshTournamentCancelled) -> Iterable[Printable]:
+    ended = f"{value.cancelled} items cancelled, {value.stopping} of them stop on a host"
+    yield f"{value.run_id} is {value.status}: {ended}"

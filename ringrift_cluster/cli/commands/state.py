@@ -1,0 +1,91 @@
+"""The command that dumps the replicated state, from a running node or from a data directory."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+
+from ringrift_cluster.cli.core.command import Group, Option
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_USAGE, CliCall, fail, why_unusable
+from ringrift_cluster.cli.render.output import emit_json
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.client.operations.cluster import Dump
+from ringrift_cluster.raft.errors import RaftError
+from statemachine.machine import StateMachine
+from statemachine.queries import dump as rows_of
+from statemachine.schema import TABLES
+
+state_app = Group(help="The replicated rows.")
+
+
+@state_app.command("dump")
+def dump(
+    call: CliCall,
+    name: Annotated[str, Option("--table", help=f"One table, as lines: {', '.join(TABLES)}.")] = "",
+    data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of asking a node.")] = None,
+    index: Annotated[int | None, Option(help="With --data-dir: the state after this entry.", min=0)] = None,
+) -> None:
+    """Print the replicated rows with index, term and digest. Two nodes at one index have the same digest."""
+    if name and name not in TABLES:
+        raise fail(f"no table is called {name!r}; they are {', '.join(TABLES)}.", EXIT_USAGE)
+    if index is not None and data_dir is None:
+        raise fail("--index works on files: give --data-dir with it.", EXIT_USAGE)
+    if data_dir is not None:
+        found = offline(data_dir, index, name)
+    else:
+        with call.connect() as client:
+            found = client.dump(name)
+    if call.as_json or name:
+        call.emit(found, lambda value: _row_lines(value, name))
+    else:
+        emit_json(found, indent=2)
+
+
+def offline(data_dir: Path, index: int | None, name: str) -> Dump:
+    """Read the state from a voter's journal and snapshots, or from a follower's snapshot."""
+    from ringrift_cluster.raft.recovery import facts_of, read_offline
+    from ringrift_cluster.raft.snapshot_store import load_snapshot
+    from statemachine.snapshot_format import SnapshotDamaged
+
+    snapshot = data_dir / "feed" / "follower.snap"
+    try:
+        if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
+            machine = read_offline(data_dir, index)
+            facts = facts_of(data_dir)
+            return _dumped(machine, facts.get("cluster_id", ""), facts.get("node_id", ""), name)
+        header, machine = load_snapshot(snapshot)
+    except (RaftError, SnapshotDamaged, OSError) as error:
+        raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
+    except LookupError as error:
+        raise fail(f"{error.args[0]}.", EXIT_NOT_FOUND) from error
+    if index not in (None, header.index):
+        raise fail(f"{snapshot} holds the state at entry {header.index} only.", EXIT_NOT_FOUND)
+    return _dumped(machine, header.cluster_id, "", name)
+
+
+def _dumped(machine: StateMachine, cluster_id: str, node_id: str, name: str) -> Dump:
+    tables = rows_of(machine.state, name)
+    return Dump(cluster_id, node_id, machine.index, machine.term, machine.chain.hex(), tables)
+
+
+def _row_lines(value: Dump, name: str) -> Iterable[Printable]:
+    yield f"index {value.index}  term {value.term}  digest {value.digest}"
+    rows = value.tables.get(name, {})
+    flat = [dict(_flat("", row)) for row in rows.values()]
+    columns = list(dict.fromkeys(column for row in flat for column in row))
+    yield Table(
+        ["key", *columns], ([key, *(row.get(c, "") for c in columns)] for key, row in zip(rows, flat, strict=True))
+    )
+    yield f"{len(rows)} rows"
+
+
+def _flat(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """Columns of a row: nested rows by their fields, the rest as text, empty values left out."""
+    for name, value in row.items():
+        if isinstance(value, dict) and prefix == "" and name in ("spec", "facts"):
+            yield from _flat(f"{name}.", value)
+        elif value not in ("", None, [], {}):
+            yield prefix + name, value if isinstance(value, str) else msgspec.json.encode(value).decode()

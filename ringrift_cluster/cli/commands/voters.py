@@ -1,0 +1,77 @@
+"""Commands to list, add and remove voters."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Annotated
+
+from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.context import (
+    CliCall,
+)
+from ringrift_cluster.cli.render.format import span
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.protocol.voters import VoterList, VotersChanged
+
+if TYPE_CHECKING:
+    pass
+
+
+voters_app = Group(help="The voters of the cluster.")
+
+#: states that do not say when the voter answered last
+UNHEARD = frozenset({"unknown", "heard", "silent"})
+
+Request = Annotated[str, Option("--request-id", help="Repeat an earlier call under its id; it takes effect once.")]
+
+
+@voters_app.command("list")
+def list_(call: CliCall) -> None:
+    """List the voters and how much of the log each has."""
+    call.emit(call.client.voters(), voter_lines)
+
+
+def voter_lines(value: VoterList) -> Iterable[Printable]:
+    yield Table.of(
+        value.voters,
+        "voter=node_id role state match lag answered raft http log note=detail",
+        {
+            "match": lambda row: row.match or "-",
+            "answered": lambda row: f"{span(row.silent_ms)} ago" if row.silent_ms or row.state not in UNHEARD else "-",
+            "raft": lambda row: row.raft_address or "-",
+            "http": lambda row: row.address or "-",
+            "log": lambda row: row.log_id[:12] or "-",
+        },
+    )
+    if value.note:
+        yield f"! {value.note}"
+    yield f"leader {value.leader_id or 'none'}; decided by entry {value.index}"
+
+
+@voters_app.command()
+def add(
+    call: CliCall,
+    node_id: Annotated[str, Argument(help="A follower that runs, is caught up and reachable on its raft port.")],
+    request_id: Request = "",
+) -> None:
+    """Make a follower a voter, once it has caught up. For a voter that moved: record its new address."""
+    call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
+    call.follow_voters(call.client)
+
+
+@voters_app.command()
+def remove(
+    call: CliCall,
+    node_id: Annotated[str, Argument(help="A voter. A leader hands over first.")],
+    request_id: Request = "",
+) -> None:
+    """Make a voter a follower. Its log is kept aside."""
+    call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
+    call.follow_voters(call.client)
+
+
+def _change_lines(value: VotersChanged) -> Iterable[Printable]:
+    yield f"voters from entry {value.index} on: {', '.join(value.voters)}"
+    if value.warning:
+        yield f"! {value.warning}"

@@ -1,0 +1,1 @@
+"""Parameters, shared options, exit codes and shell completion."""

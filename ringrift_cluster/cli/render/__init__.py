@@ -1,0 +1,1 @@
+"""Tables, text and JSON output, and value formatting."""

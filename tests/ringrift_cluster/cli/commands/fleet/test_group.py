@@ -1,0 +1,238 @@
+"""`ringrift-node fleet` against a server; what it does over SSH is in tests/cluster/test_fleet.py."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import asyncssh
+import pytest
+from click.testing import CliRunner
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.autoscaler.costs import RentalCosts
+from ringrift_cluster.autoscaler.policy import ScalingDecision
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.fleet import install
+from ringrift_cluster.cli.commands.fleet.install import place_of
+from ringrift_cluster.cli.commands.fleet.update import outcome_of
+from ringrift_cluster.fleet.inventory import known_at
+from ringrift_cluster.fleet.ssh import Access
+from ringrift_cluster.fleet.update import Update, UpdateOutcome
+from ringrift_cluster.protocol.fleet import Fleet, MachineView
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.peers import JoinPeer
+from statemachine.settings import Machine, Rental, Rentals
+from statemachine.types import PeerFacts
+from tests.support.feeding import Voter, services_of
+from tests.support.served import served
+from tests.support.state_machine import setting
+
+HOSTS = """
+hosts:
+  gpu-1: {ssh_host: 10.0.0.1, ssh_user: root, gpu: 8x RTX 4090, nat_blocked: true}
+  gpu-2: {ssh_host: 10.0.0.2, status: retired, vast_instance_id: 17}
+"""
+FACTS = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=3)
+#: what autoscaling has seen: a machine that the log never had, and a type whose machines do not join
+RENTALS = Rentals({"rented-0badcafe": Rental("", 0, 0)}, {}, {"l4": 2, "cpu": 1})
+
+
+@pytest.fixture
+def level() -> int:
+    return 3
+
+
+@pytest.fixture
+def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
+    voter = Voter("a", tmp_path)
+    joined = (JoinPeer(name, 1, "boot", "follower", "", FACTS) for name in ("gpu-1", "gpu-9"))
+    voter.run(*joined, RaiseFeatureLevel(level))
+    if level >= 3:
+        voter.run(setting("rentals", RENTALS))
+    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    services.scaling = lambda: ScalingDecision((), {}, 2, 0, 0, "nothing waits", RentalCosts(5, 40, 900))
+    with served(create_app(services)) as url:
+
+        def call(*words: str, code: int = 0) -> str:
+            result = CliRunner().invoke(app, ["fleet", *words], env={"RINGRIFT_API": url})
+            assert result.exit_code == code, f"{words}: {result.output} {result.exception}"
+            return result.output
+
+        yield call
+
+
+def test_a_hosts_file_is_imported_compared_and_imported_again(fleet: Callable[..., str], tmp_path: Path) -> None:
+    file = tmp_path / "hosts.yaml"
+    file.write_text(HOSTS)
+    assert "2 machines would be changed" in fleet("import", str(file), "--dry-run")
+    said = fleet("import", str(file))
+    assert "ignored: a node dials out to the voters" in said
+    assert "2 machines changed in the log" in said
+    assert "0 machines changed" in fleet("import", str(file))
+
+    rows = {row["name"]: row for row in json.loads(fleet("list", "--json"))["machines"]}
+    assert {name: row["state"] for name, row in rows.items()} == {"gpu-1": "up", "gpu-2": "not expected"}
+    assert "1 nodes that no machine is known for: gpu-9" in fleet("list")
+
+    file.write_text(f"{HOSTS}  gpu-3: {{ssh_host: 10.0.0.3}}\n")
+    fleet("import", str(file))
+    assert "`ringrift-node fleet install gpu-3` installs a node where there is none" in fleet("list")
+
+    file.write_text(HOSTS.replace("10.0.0.1", "10.0.0.3").partition("  gpu-2")[0])
+    said = fleet("import", str(file))
+    assert "address: 10.0.0.1 -> 10.0.0.3" in said
+    assert "removed" in said
+    assert "line 2: host gpu-1" in fleet("import", str(_bad(file)), code=2)
+
+
+@pytest.mark.parametrize("level", [2])
+def test_a_cluster_of_an_earlier_level_takes_a_hosts_file_without_what_came_later(
+    fleet: Callable[..., str], tmp_path: Path
+) -> None:
+    file = tmp_path / "hosts.yaml"
+    file.write_text("hosts:\n  a: {ssh_host: x, price_per_hour: 0.4}\n  b: {ssh_host: y, proxy_jump: a}\n")
+    said = fleet("import", str(file))
+    assert "2 machines changed in the log" in said
+    assert "feature level 2 has no prices" in said
+
+
+def _bad(file: Path) -> Path:
+    file.write_text("hosts:\n  gpu-1: {ssh_port: x, ssh_host: y}\n")
+    return file
+
+
+def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str], tmp_path: Path) -> None:
+    file = tmp_path / "hosts.yaml"
+    file.write_text(HOSTS)
+    fleet("import", str(file))
+    assert "once autoscaling is turned on" in fleet("give-back", "gpu-2", "--reason", "over")
+    (_, row) = json.loads(fleet("list", "--json"))["machines"]
+    assert row["machine"]["rented"]["ending"] == "over"
+    fleet("forget", "gpu-2")
+    assert "no machine 'gpu-2' is known" in fleet("forget", "gpu-2", code=5)
+    assert "no machine 'gpu-2' is known" in fleet("update", "--only", "gpu-2", "--dry-run", code=2)
+    assert "left out: gpu-9: no machine is known for it" in fleet("update", "--dry-run")
+
+
+def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: Callable[..., str]) -> None:
+    assert "1 rented machines are not in the log, and cost money: rented-0badcafe" in fleet("list")
+    assert "another cluster by its name" in fleet("give-back", "rented-89abcdef-1", code=1)
+    assert "rented-0badcafe ends" in fleet("give-back", "rented-0badcafe")
+    said = fleet("list")
+    assert "being given back" in said
+    assert "not in the log" not in said
+    assert "fleet install" not in said
+
+
+def test_a_type_that_is_left_alone_is_tried_again_when_an_operator_says_so(fleet: Callable[..., str]) -> None:
+    assert "'cpu' is no type that is left alone; those are: l4" in fleet("scaling", "--retry", "cpu", code=5)
+    said = fleet("scaling", "--retry", "l4")
+    assert "rented machines cost 5 cents an hour, 40 in the last 24 hours and 900 in the last 30 days" in said
+    assert "those are: none" in fleet("scaling", "--retry", "l4", code=5)
+
+
+@pytest.mark.parametrize(
+    ("accept_new", "in_terminal", "answer", "kept"),
+    [(True, False, None, True), (False, False, None, False), (False, True, True, True), (False, True, False, False)],
+)
+def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    accept_new: bool,
+    in_terminal: bool,
+    answer: bool | None,
+    kept: bool,
+) -> None:
+    key = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
+
+    async def shown(machine: Machine, way: Access) -> str:
+        return key if machine.address == "new" else ""
+
+    def confirm(*_: object, **__: object) -> bool:
+        assert answer is not None, "nobody is there to answer"
+        return answer
+
+    monkeypatch.setattr(install, "new_host_key", shown)
+    monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: in_terminal))
+    monkeypatch.setattr("click.confirm", confirm)
+    machines = {"a": Machine(address="new"), "b": Machine(address="old", host_key="pinned")}
+    found = install.with_host_keys(machines, Access(), accept_new=accept_new)
+    assert found == {"a": Machine(address="new", host_key=key if kept else ""), "b": machines["b"]}
+    said = capsys.readouterr().err
+    assert ("a: new shows the new host key ssh-ed25519 SHA256:" in said) == (accept_new or in_terminal)
+
+
+KNOWN = Fleet([MachineView("gpu-1", Machine(address="10.0.0.1", user="root"), 4, "gpu-1", "up", "", False)], [])
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "address", "port", "user"),
+    [
+        ("gpu-1", "gpu-1", "10.0.0.1", 22, "root"),
+        ("gpu-1=ann@10.0.0.9:2222", "gpu-1", "10.0.0.9", 2222, "ann"),
+        ("ann@gpu-7.example", "gpu-7.example", "gpu-7.example", 22, "ann"),
+        ("ann@[fd00::7]:2222", "fd00-7", "fd00::7", 2222, "ann"),
+        ("new=10.0.0.8", "new", "10.0.0.8", 22, ""),
+        ("n1=trainer@gpubox", "n1", "gpubox", 22, "trainer"),
+        ("n1=ssh -o Port=2222 -J door root@10.0.0.8", "n1", "10.0.0.8", 2222, "root"),
+        ("ssh -p 2222 gpubox", "gpubox", "gpubox", 2222, ""),
+    ],
+)
+def test_a_machine_is_named_by_its_name_or_by_where_it_is(text, name, address, port, user):
+    place = place_of(text, KNOWN)
+    assert (place.name, place.machine.address, place.machine.port, place.machine.user) == (name, address, port, user)
+    assert place.version == (4 if name == "gpu-1" else 0)
+
+
+def test_a_cluster_of_an_earlier_level_is_told_no_more_of_a_machine_than_it_can_keep():
+    machine = Machine(address="10.0.0.1", jump="door", folder="/data/nodes")
+    assert known_at(machine, 2) == Machine(address="10.0.0.1")
+    assert known_at(machine, 3) == machine
+
+
+def test_a_name_that_nobody_knows_says_what_to_write():
+    with pytest.raises(ValueError, match="NAME=USER@ADDRESS"):
+        place_of("gpu-3", KNOWN)
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        ('labels={"a": 1}', "is no value of a setting"),
+        ("labels=[null]", "is no value of a setting"),
+        ("prot=3", "there is port"),
+        ("port=99999", "port 99999 is not usable"),
+        ("node_id=null", "no node is without it"),
+    ],
+)
+def test_a_setting_that_no_node_takes_is_refused_before_anybody_logs_in(fleet, given, said):
+    assert said in fleet("install", "n=root@127.0.0.1:1", "--set", given, code=2)
+
+
+@pytest.mark.parametrize(
+    ("update", "line"),
+    [
+        (Update("m1", UpdateOutcome.UNCHANGED), "m1: unchanged"),
+        (Update("m1", UpdateOutcome.ROLLED_BACK, "to 0.2.0"), "m1: rolled back to 0.2.0"),
+        (Update("m1", UpdateOutcome.DOWN, "it does not answer"), "m1: down: it does not answer"),
+    ],
+)
+def test_what_became_of_a_machine_is_one_readable_line(update: Update, line: str) -> None:
+    assert outcome_of(update) == line
+
+
+@pytest.mark.parametrize(
+    ("setting", "content", "said"),
+    [
+        ("program_env", "A=1", "no setting is called so; there is program_env_file"),
+        ("program_env_file", "A=1\nthe password is x", "line 2 is not of the form NAME=value"),
+    ],
+)
+def test_a_file_that_would_keep_a_node_from_starting_is_refused_before_it_is_sent(tmp_path, setting, content, said):
+    file = tmp_path / "secrets"
+    file.write_text(content)
+    with pytest.raises(ValueError, match=said):
+        install.files_of([f"{setting}={file}"], "gpu-1")

@@ -1,0 +1,98 @@
+"""Which cluster commands ask, with whose token, once `fleet create` has made one here."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import click
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.fleet.create import Created, created_lines
+from ringrift_cluster.cli.core.command import Command
+from ringrift_cluster.cli.core.context import CliCall
+from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
+from ringrift_cluster.protocol.voters import VoterList, VoterRow
+
+OWN = "https://10.0.0.1:8770,https://10.0.0.2:8770"
+
+
+def show(call: CliCall) -> None:
+    click.echo(f"{call.api} {call.ca and call.ca.name} {call.token or (call.secret_file and call.secret_file.name)}")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "environment", "said"),
+    [
+        ("", {}, f"{OWN} ca.crt token"),
+        ("--api 10.0.0.2:8770", {}, "10.0.0.2:8770 ca.crt token"),
+        ("--api 10.0.0.2:8771", {}, "10.0.0.2:8771 None None"),
+        # A token never goes out without TLS.
+        ("--api http://10.0.0.2:8770", {}, "http://10.0.0.2:8770 None None"),
+        (f"--api {DEFAULT_API}", {}, f"{DEFAULT_API} None None"),
+        ("", {"RINGRIFT_API": "a:1", "RINGRIFT_TLS_CA": "x/other"}, "a:1 other None"),
+        ("", {"RINGRIFT_AUTH_TOKEN": "mine"}, f"{OWN} ca.crt mine"),
+        ("--token-file x/y", {"RINGRIFT_TLS_CA": "x/other"}, f"{OWN} ca.crt y"),
+    ],
+)
+def test_commands_ask_the_cluster_that_was_made_here_unless_told_otherwise(
+    tmp_path: Path, arguments: str, environment: dict[str, str], said: str
+) -> None:
+    own = OwnCluster(tmp_path)
+    environment = {"RINGRIFT_HOME": str(tmp_path), **environment}
+    assert CliRunner().invoke(Command("show", show), [], env=environment).output.startswith(("a:1", DEFAULT_API))
+    own.api.write_text(f"{OWN}\n")
+    result = CliRunner().invoke(Command("show", show), arguments.split(), env=environment)
+    assert result.output == f"{said}\n"
+
+
+def test_after_a_change_of_the_voters_commands_ask_the_present_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RINGRIFT_HOME", str(tmp_path))
+    own = OwnCluster(tmp_path)
+    own.keep_addresses(OWN.split(","))
+    rows = [VoterRow(name, "", f"https://{name}:1", "", "voter", "voter", 0, 0, 0) for name in "de"]
+    client: Any = SimpleNamespace(voters=lambda: VoterList(rows, 1, "d"))
+    CliCall("https://10.0.0.9:8770").follow_voters(client)
+    assert own.addresses() == OWN, "it was another cluster"
+    CliCall("https://10.0.0.1:8770").follow_voters(client)
+    assert own.addresses() == "https://d:1,https://e:1"
+
+
+def test_what_needs_a_hand_is_said_below_a_new_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in OF_COMMANDS:
+        monkeypatch.delenv(name, raising=False)
+    made = Created("https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], [])
+    assert [line for line in created_lines(made) if "ringrift-node" in line] == [f"Next:   {made.next}"]
+    monkeypatch.setenv("RINGRIFT_API", "elsewhere:1")
+    said = "\n".join(created_lines(msgspec.structs.replace(made, missing=["b"], down=["c"])))
+    for sentence in (
+        "The cluster runs without b.",
+        "b: mend what is said above, and run this command again",
+        "c is down: `ringrift-node fleet update --restart --only c` starts it",
+        "this shell's commands ask another cluster; for this one: unset RINGRIFT_API",
+    ):
+        assert sentence in said
+
+
+def test_certificates_are_those_of_the_own_cluster_where_there_are_no_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    own = OwnCluster(tmp_path / "own")
+
+    def certs(*words: str) -> str:
+        return CliRunner().invoke(app, ["certs", *words], env={"RINGRIFT_HOME": str(own.folder)}).output
+
+    certs("init", "--dir", str(own.certs))
+    assert "holds no certificates" in certs("show")
+    own.api.write_text(OWN)
+    assert str(own.ca) in certs("show")
+    assert str(own.certs / "d.crt") in certs("issue", "d", "--voter")
+    certs("init")
+    assert str(own.folder) not in certs("show")

@@ -1,0 +1,27 @@
+"""The command `examples`, which prints the files of `ringrift_cluster/deploy`."""
+
+from __future__ import annotations
+
+import json
+
+from click.testing import CliRunner
+
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.examples import FOLDER
+
+runner = CliRunner()
+
+
+def test_every_shipped_file_is_listed_and_printed_byte_for_byte() -> None:
+    listed = json.loads(runner.invoke(app, ["examples", "--json"]).stdout)
+    shipped = {path.relative_to(FOLDER).as_posix() for path in FOLDER.rglob("*") if path.is_file()}
+    assert set(listed) == {name for name in shipped if "__pycache__" not in name}
+    for name in listed:
+        assert runner.invoke(app, ["examples", name]).stdout_bytes == (FOLDER / name).read_bytes()
+
+
+def test_a_file_is_found_without_its_folder_and_near_names_are_told() -> None:
+    assert runner.invoke(app, ["examples", "rules.yml"]).stdout.startswith("# Alerts")
+    refused = runner.invoke(app, ["examples", "rule.yml"])
+    assert (refused.exit_code, refused.stdout) == (5, "")
+    assert "prometheus/rules.yml" in refused.stderr

@@ -1,0 +1,162 @@
+"""A drain that is watched: what is shown, and when it is over."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import Any, cast
+
+import click
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+from ringrift_cluster.api import examples
+from ringrift_cluster.cli.commands.peers import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
+from ringrift_cluster.cli.core.context import seconds
+from ringrift_cluster.client import Client, Problem, Unavailable
+from ringrift_cluster.protocol.peers import PeerView, Removal
+from statemachine.artifacts.last_copies import LastCopies
+from statemachine.commands.artifacts import AddHolder, RegisterArtifact
+from statemachine.commands.peers import JoinPeer, LeavePeer
+from statemachine.schema.jobs import Job
+from statemachine.schema.peers import PeerStatus
+from statemachine.types import PeerFacts
+from tests.support.feeding import Voter
+from tests.support.state_machine import digest_of
+
+JOB: Any = examples.answer(Job, ())
+
+
+class Script:
+    """A cluster that shows one look after the other; None is a moment without a leader."""
+
+    def __init__(self, looks: Iterable[tuple[str, ...] | None], draining: bool = True) -> None:
+        self._looks = iter(looks)
+        self._draining = draining
+        self.now_s = 0.0
+
+    def peer(self, node: str) -> PeerView:
+        jobs = next(self._looks)
+        if jobs is None:
+            raise Unavailable(Problem("no_leader", "nobody leads", 503))
+        row = replace(examples.PEER, peer=node, draining=self._draining)
+        return PeerView(row, [replace(JOB, job=job) for job in jobs])
+
+    def watched(self, deadline_s: float = 0.0) -> list[DrainProgress]:
+        def sleep(span_s: float) -> None:
+            self.now_s += span_s * 1000
+
+        client: Any = self
+        return list(watch_drain(cast("Client", client), "gpu-1", deadline_s, lambda: self.now_s, sleep))
+
+
+def test_each_change_is_shown_until_the_node_is_empty() -> None:
+    seen = Script([("a", "b"), ("a", "b"), None, ("a",), ()]).watched()
+    assert [(w.ended, w.running, w.problem) for w in seen] == [((), 2, ""), (("b",), 1, ""), (("a",), 0, "")]
+
+
+def test_an_empty_node_is_drained_at_once() -> None:
+    assert Script([()]).watched() == [DrainProgress("gpu-1", (), 0)]
+
+
+def test_a_node_that_somebody_puts_back_is_no_longer_watched() -> None:
+    (last,) = Script([("a",)], draining=False).watched()
+    assert "put back" in last.problem
+
+
+def test_jobs_that_run_long_after_the_deadline_are_a_problem() -> None:
+    looks: list[tuple[str, ...]] = [("a",)] * 10
+    last = Script(looks).watched(deadline_s=OVERDUE_S)[-1]
+    assert "long after the deadline" in last.problem
+
+
+@pytest.mark.parametrize(
+    ("text", "found"), [("0", 0), ("90", 90), ("90s", 90), ("10m", 600), ("1.5h", 5400), ("1d", 86400)]
+)
+def test_a_deadline_is_said_as_people_say_it(text: str, found: float) -> None:
+    assert seconds(text) == found
+
+
+def test_a_deadline_that_is_no_span_is_refused() -> None:
+    with pytest.raises(click.exceptions.Exit):
+        seconds("soon")
+
+
+def test_a_drain_that_is_no_longer_watched_says_that_it_goes_on(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    def interrupted(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("ringrift_cluster.cli.commands.peers.watch_drain", interrupted)
+    said = cli("drain", "gpu-1", "--monitor", code=130)
+    assert "gpu-1 still gets no new work; `ringrift-node undrain gpu-1`" in said
+
+
+def test_a_drain_that_is_watched_returns_when_the_node_is_empty_and_it_can_be_retired(cli: Any, voter: Voter) -> None:
+    assert "gpu-1 is empty" in cli("drain", "gpu-1", "--deadline", "10m", "--monitor")
+    assert json.loads(cli("drain", "gpu-1", "--monitor", "--json"))["running"] == 0
+    refused = cli("retire", "gpu-1", code=1)
+    assert "drain it and end its process" in refused
+    assert "shows gpu-1 as suspect" in refused
+    voter.run(LeavePeer("gpu-1", 1, "its machine was given back"))
+    assert "no node of the cluster any more" in cli("retire", "gpu-1", "--reason", "given back")
+    assert "gpu-1" not in cli("peers")
+
+
+MODEL = digest_of("champion")
+
+
+class Copying(Script):
+    """A node without jobs whose number of last copies changes from one check to the next."""
+
+    def __init__(self, counts: Iterable[int]) -> None:
+        super().__init__(())
+        self._counts = iter(counts)
+
+    def peer(self, node: str) -> PeerView:
+        return PeerView(replace(examples.PEER, draining=True), [], last_copies=LastCopies(next(self._counts)))
+
+
+def test_monitoring_waits_until_the_last_copies_are_saved() -> None:
+    seen = Copying([3, 2, 1, 0]).watched()
+    assert [(step.last_copies.count, step.problem) for step in seen] == [(3, ""), (2, ""), (1, ""), (0, "")]
+
+
+def test_monitoring_fails_when_copying_stalls() -> None:
+    script = Copying([2, 2, 2])
+    assert script.watched()[-1].problem
+    assert script.now_s > STALLED_S
+
+
+@pytest.fixture
+def stopped(cli: Any, voter: Voter) -> Voter:
+    """A cluster whose node gpu-1 has the only copy of a model, was drained, and has just fallen silent."""
+    voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
+    for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
+        assert MODEL[:12] in cli(*words, code=1)
+    cli("retire", "gpu-1", "--force", code=1)
+    peers = voter.machine.state.peers
+    peers["gpu-1"] = replace(peers["gpu-1"], status=PeerStatus.SUSPECT)
+    assert MODEL[:12] in cli("retire", "gpu-1", code=1)
+    return voter
+
+
+def test_force_retires_a_node_with_a_last_copy(cli: Any, stopped: Voter) -> None:
+    cli("retire", "gpu-1", "--force")
+    assert stopped.machine.state.artifacts[MODEL].holders == ()
+
+
+def test_a_dead_node_is_retired_without_force(cli: Any, stopped: Voter) -> None:
+    stopped.run(LeavePeer("gpu-1", 1))
+    cli("retire", "gpu-1")
+    assert "gpu-1" not in stopped.machine.state.peers
+
+
+def test_a_node_is_retired_once_its_files_are_copied(cli: Any, stopped: Voter) -> None:
+    stopped.run(JoinPeer("b", 1, "boot", "follower", "http://b", PeerFacts()), AddHolder(MODEL, "b"))
+    cli("retire", "gpu-1")
+    assert stopped.machine.state.artifacts[MODEL].holders == ("b",)
+
+
+def test_an_ordinary_removal_has_no_field_that_older_nodes_reject() -> None:
+    assert "force" not in msgspec.to_builtins(Removal(node_id="a", reason="old"))

@@ -1,0 +1,149 @@
+"""Tables on terminals of any width, and every command's over a cluster whose names are as long as real ones."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+
+import pytest
+from click.testing import CliRunner, Result
+from hypothesis import given
+from hypothesis import strategies as st
+from rich.cells import cell_len
+
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.render.format import one_line, short
+from ringrift_cluster.cli.render.table import MODELS, Table
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.searches import BeginGeneration
+from statemachine.types import MatchResult, Tally, is_name
+from tests.ringrift_cluster.cli.test_commands import CALLS
+from tests.support.feeding import Voter, services_of
+from tests.support.populated import NODES, gpus, populated
+from tests.support.served import served
+
+#: words of CALLS, and what stands for them in this cluster
+HERE = {"gpu-1": NODES[0], "GPU-0": gpus(NODES[0])[0].uuid, "connect4_2p": "hex8_2p"}
+#: tables that CALLS leaves out
+MORE = (
+    ("elo", "--history"),
+    ("artifacts", "list"),
+    ("artifacts", "manifest"),
+    ("fleet", "list"),
+    ("feature-level",),
+    *(("state", "dump", "--table", name) for name in ("work", "jobs", "peers", "models", "settings")),
+)
+HOSTS = "hosts:\n" + "".join(f"  {name}: {{ssh_host: 10.0.0.1, gpu: 8x RTX 4090}}\n" for name in (*NODES, "new"))
+PREPARED = (
+    ("work", "add", "other", "--id", "w1"),
+    ("settings", "set", "template/tournament", '{"argv": ["play"]}'),
+    ("settings", "set", "template/probe", '{"argv": ["probe"]}'),
+    ("settings", "set", "host/h1", '{"gateway": "a", "address": "10.0.0.9", "user": "u"}'),
+    ("ssh-tournament", "run", "r0", "--board", "hex8", "--tiers", "D1,D2", "--hosts", "h1"),
+    ("search", "start", "--space", "learning_rate=1e-3..1,log,start=0.1", "--id", "s0"),
+    ("tournament", "start", "hex8_2p", "champion", "random", "--id", "cup"),
+    ("abtest", "start", "hex8_2p", "champion", "random", "--id", "ab"),
+    ("token", "create", "t1"),
+)
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    home = tmp_path_factory.mktemp("node")
+    voter = Voter("a", home)
+    voter.adopt(populated())
+    (home / "hosts.yaml").write_text(HOSTS)
+    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as found:
+        for words in (*PREPARED, ("fleet", "import", str(home / "hosts.yaml"))):
+            done = CliRunner().invoke(app, [*words], env={"RINGRIFT_API": found})
+            assert done.exit_code == 0, done.output
+        tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
+        voter.run(
+            BeginGeneration("s0", 1, (("0.1",), ("0.2",)), ""),
+            RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally)),
+        )
+        yield found
+
+
+def check(table: Table, lines: list[str], width: int) -> None:
+    """Everything is there, ids on one line, and only a single id is wider than the terminal."""
+    squeezed = "".join("".join(lines).split())
+    assert all(cell_len(line) <= width or is_name(line.strip()) for line in lines), lines
+    assert all(re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2028\u2029]*", line) for line in lines)
+    for row in table.rows:
+        for name, cell in zip(table.names, row, strict=True):
+            text = one_line(str(cell))
+            if text and is_name(text):
+                shown = {text, short(text)} if name in MODELS else {text}
+                assert any(one in line for one in shown for line in lines)
+            else:
+                assert "".join(text.split()) in squeezed
+
+
+ids = st.from_regex(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,60}", fullmatch=True)
+digests = st.from_regex("[0-9a-f]{64}(@policy-only)?", fullmatch=True)
+texts = st.text(max_size=90)
+names = st.lists(st.sampled_from(["node", "model", "a", "status", "won-drawn-lost", "note"]), min_size=1, unique=True)
+tables = names.flatmap(
+    lambda found: st.lists(
+        st.tuples(*(digests if name in MODELS else st.one_of(ids, texts, st.integers()) for name in found)), max_size=4
+    ).map(lambda rows: Table(found, rows))
+)
+
+
+@given(tables, st.integers(40, 250))
+def test_any_row_fits_any_terminal_and_nothing_of_it_is_lost(table: Table, width: int) -> None:
+    check(table, list(table.lines(width)), width)
+
+
+@given(tables)
+def test_in_a_pipe_every_row_is_one_whole_line(table: Table) -> None:
+    first, *lines = table.lines()
+    if not table.rows:
+        assert [first, *lines] == ["none"]
+        return
+    assert first.split() == list(table.names)
+    assert len(lines) == len(table.rows)
+    for row, line in zip(table.rows, lines, strict=True):
+        assert all(one_line(str(cell)).rstrip() in line for cell in row)
+
+
+def test_the_first_digits_of_a_model_name_it_as_an_input(url: str) -> None:
+    def ringrift(*words: str) -> Result:
+        return CliRunner().invoke(app, words, env={"RINGRIFT_API": url})
+
+    model = json.loads(ringrift("models", "--json").stdout)["models"][0]["digest"]
+    assert ringrift("work", "add", "x", "--id", "from-model", "-i", f"model={model[:12]}").exit_code == 0
+    assert model in ringrift("work", "show", "from-model", "--json").stdout
+    refused = ringrift("work", "add", "x", "-i", "model=0000000000")
+    assert (refused.exit_code, "no model is called '0000000000'" in refused.output) == (5, True)
+
+
+def test_wide_characters_take_two_columns():
+    table = Table(["node", "note"], [("\u7881\u7881", "x"), ("abcd", "y")])
+    assert list(table.lines()) == ["node  note", "\u7881\u7881  x", "abcd  y"]
+
+
+def test_a_table_shows_fields_formats_and_what_is_made_of_a_row():
+    rows = [Table(["x"], []), Table(["x", "y"], [])]
+    table = Table.of(rows, "all=names number_of=names", {"number_of": lambda row: len(row.names)})
+    assert list(table.lines()) == ["all   number of", "x             1", "x, y          2"]
+
+
+@pytest.mark.parametrize("words", [*((*path, *words) for path, words in CALLS.items()), *MORE], ids=" ".join)
+def test_the_tables_of_every_command_fit_80_columns(
+    words: tuple[str, ...], url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    whole = Table.lines
+
+    def lines(table: Table, width: int) -> list[str]:
+        kept = Table(table.names, [list(row) for row in table.rows])
+        found = list(whole(kept, 80))
+        check(kept, found, 80)
+        return found
+
+    monkeypatch.setattr(Table, "lines", lines)
+    done = CliRunner().invoke(app, [HERE.get(word, word) for word in words], env={"RINGRIFT_API": url})
+    assert done.exit_code == 0, (done.output, done.exception)
