@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ringrift_cluster import old_clients
+from ringrift_cluster import compat
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = (ROOT / "docs" / "internals" / "architecture.md").read_text(encoding="utf-8")
@@ -35,14 +35,14 @@ def test_the_page_names_twelve_steps_and_only_places_that_exist():
 
 
 def test_the_list_of_what_exists_for_old_clients_names_only_places_that_exist():
-    text = str(old_clients.__doc__)
+    text = str(compat.__doc__)
     files = re.findall(r"`((?:statemachine|executors|ringrift_cluster)/[\w/.]*)`", text)
     names = re.findall(r"`(\w+)(?:\.(\w+))?` \|", text.partition("Elsewhere")[0])
     assert len(files) >= 8
     assert len(names) >= 6
     assert [path for path in files if not (ROOT / path).exists()] == []
     for module, name in names:
-        assert hasattr(import_module(f"ringrift_cluster.old_clients.{module}"), name or "__doc__")
+        assert hasattr(import_module(f"ringrift_cluster.compat.{module}"), name or "__doc__")
 
 
 PACKAGES = [*ROOT.glob("executors/**/__init__.py"), *ROOT.glob("ringrift_cluster/**/__init__.py")]

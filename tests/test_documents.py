@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.compat.paths import GONE
+from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.node_settings import Settings
-from ringrift_cluster.old_clients.paths import GONE
-from ringrift_cluster.old_clients.variables import ignored_variables
 from ringrift_cluster.protocol.problems import TABLE
 from statemachine.settings import codec as settings_codec
 from tests.released.interface import answers, metrics, variables

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.client import AsyncClient, Client
-from ringrift_cluster.old_clients.loops import OLD_LOOPS
-from ringrift_cluster.old_clients.names import EVENTS
+from ringrift_cluster.compat.loops import OLD_LOOPS
+from ringrift_cluster.compat.names import EVENTS
 from tests.support.cluster import TestCluster
 
 ROOT = Path(__file__).resolve().parents[1]

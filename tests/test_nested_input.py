@@ -19,8 +19,8 @@ from executors.game_records import counting, duplicates
 from executors.jobs import search_messages
 from executors.results import outcome
 from executors.text import files as text_files
-from ringrift_cluster.adoption import project
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed
+from ringrift_cluster.projects import manifest
 from statemachine.errors import UNDECODABLE
 from statemachine.settings.templates import Template
 
@@ -75,9 +75,9 @@ def test_nested_moves_are_refused_in_lines_and_compared_as_text_in_a_database(tm
 
 
 def test_a_nested_project_file_is_refused(tmp_path: Path) -> None:
-    (tmp_path / project.FILE).write_text(f"configs = {nested(DEPTHS[1])}")
-    with pytest.raises(project.BadProject):
-        project.find(tmp_path, "")
+    (tmp_path / manifest.FILE).write_text(f"configs = {nested(DEPTHS[1])}")
+    with pytest.raises(manifest.BadProject):
+        manifest.find(tmp_path, "")
 
 
 async def test_a_nested_response_of_a_provider_is_a_failure_of_that_provider() -> None:

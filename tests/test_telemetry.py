@@ -16,7 +16,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[1]
 #: library to its opt-out variable and the only file that may import it
 LIBRARIES = {
-    "onnxruntime": ("ORT_DISABLE_TELEMETRY", "executors/workloads/compiled.py"),
+    "onnxruntime": ("ORT_DISABLE_TELEMETRY", "executors/workloads/nn/compiled.py"),
     "sky": ("SKYPILOT_DISABLE_USAGE_COLLECTION", "ringrift_cluster/deploy/providers/skypilot.py"),
 }
 

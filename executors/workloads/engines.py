@@ -9,7 +9,7 @@ from typing import Generic, Protocol, TypeVar
 import numpy as np
 
 from executors.engines.names import BASELINES, ENGINES
-from executors.workloads.game import Array, Game, S, State
+from executors.workloads.games.base import Array, Game, S, State
 from executors.workloads.search import Evaluator, GumbelSearch, Network, softmax
 
 NAMES = (*BASELINES, *ENGINES)

@@ -20,7 +20,7 @@ from executors.engines.names import BASELINES
 from executors.workloads import devices, games, players
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, WorkloadError, run, whole
 from executors.workloads.engines import Engine, Heuristic, sample
-from executors.workloads.game import AnyGame, Array, State
+from executors.workloads.games.base import AnyGame, Array, State
 
 OPENINGS, PLAYER_A, PLAYER_B = 0, 1, 2
 OPENING_TRIES = 100

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from executors.workloads import games, net
+from executors.workloads import games
 from executors.workloads.contract import EXIT_OK, Arguments, Job, StopSignal, run, whole
-from executors.workloads.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
+from executors.workloads.nn import net
+from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 
 
 def parser() -> Arguments:

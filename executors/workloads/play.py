@@ -17,9 +17,9 @@ import numpy as np
 from executors.engines.protocol import BadMove, Turn
 from executors.workloads import games, players
 from executors.workloads.contract import WorkloadError
-from executors.workloads.dropk import Drop, DropK
-from executors.workloads.game import Array
-from executors.workloads.grid import LEAST_SHARE, Grid, shares
+from executors.workloads.games.base import Array
+from executors.workloads.games.dropk import Drop, DropK
+from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 from executors.workloads.search import Evaluator, GumbelSearch, Improved, Network
 
 OTHERS = "The built-in program plays its own games alone; [play] in ringrift.toml names one that plays yours"

@@ -11,11 +11,12 @@ import numpy as np
 
 from executors.engines import heuristic_weights
 from executors.engines.names import BASELINES, read_engine
-from executors.workloads import devices, modelfile
+from executors.workloads import devices
 from executors.workloads.contract import WorkloadError, real, whole
 from executors.workloads.engines import Engine, GumbelMcts, Heuristic, PolicyOnly, Random, Weights
-from executors.workloads.game import AnyGame, State
-from executors.workloads.modelfile import Model, NetSpec
+from executors.workloads.games.base import AnyGame, State
+from executors.workloads.nn import modelfile
+from executors.workloads.nn.modelfile import Model, NetSpec
 from executors.workloads.search import Network
 
 MAX_WEIGHTS_BYTES = 1 << 20
@@ -111,7 +112,7 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
         return _compiled(modelfile.read(model, game.key), game, chosen.threads, model)
-    from executors.workloads import net  # torch takes seconds to import, and only this needs it
+    from executors.workloads.nn import net  # torch takes seconds to import, and only this needs it
 
     trained = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
     if use_gpu:
@@ -121,7 +122,7 @@ def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) ->
 
 
 def _compiled(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
-    from executors.workloads.compiled import Compiled  # the baselines and a GPU do without ONNX Runtime
+    from executors.workloads.nn.compiled import Compiled  # the baselines and a GPU do without ONNX Runtime
 
     try:
         return Compiled(game, model.weights, model.spec, threads)

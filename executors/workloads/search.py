@@ -14,7 +14,7 @@ from typing import Generic
 
 import numpy as np
 
-from executors.workloads.game import Array, Game, S
+from executors.workloads.games.base import Array, Game, S
 
 IMPOSSIBLE = np.float32(-1e9)
 #: how much searched scores weigh against the logits before anything was visited

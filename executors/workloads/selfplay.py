@@ -22,8 +22,8 @@ from executors.workloads.contract import (
     whole,
 )
 from executors.workloads.engines import NAMES, Decision, Engine, Weights, sample
-from executors.workloads.game import AnyGame, Array, State
-from executors.workloads.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
+from executors.workloads.games.base import AnyGame, Array, State
+from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 from executors.workloads.shards import Positions
 
 PLAY, OPENINGS, SEATS = 0, 1, 2

@@ -14,8 +14,8 @@ from executors.engines.positions import Position
 from executors.game_records import importer
 from executors.workloads import games, selfplay, shards
 from executors.workloads.contract import EXIT_OK, StopSignal, WorkloadError, run, whole
-from executors.workloads.dropk import Drop, DropK
-from executors.workloads.grid import LEAST_SHARE, Grid, shares
+from executors.workloads.games.dropk import Drop, DropK
+from executors.workloads.games.grid import LEAST_SHARE, Grid, shares
 
 
 def read(path: Path, number: int) -> list[Position]:

@@ -17,7 +17,7 @@ from torch import Tensor
 
 from executors.storage.durable_files import write_atomically
 from executors.text import files as text_files
-from executors.workloads import devices, games, net
+from executors.workloads import devices, games
 from executors.workloads.contract import (
     EXIT_OK,
     EXIT_STOPPED,
@@ -29,9 +29,10 @@ from executors.workloads.contract import (
     run,
     whole,
 )
-from executors.workloads.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HIDDEN, NetSpec
-from executors.workloads.optimizer import Optimizer
-from executors.workloads.window import Window
+from executors.workloads.nn import net
+from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HIDDEN, NetSpec
+from executors.workloads.nn.optimizer import Optimizer
 
 CHECKPOINT = "training.pt"
 #: a checkpoint of another one, such as an earlier release's, is not continued

@@ -20,7 +20,7 @@ from ringrift_cluster.api.context import RouteMetrics, Services
 from ringrift_cluster.api.dependencies import READ, CurrentCall
 from ringrift_cluster.api.errors import added_headers, problem_of, problem_response
 from ringrift_cluster.api.routing import ApiRoute
-from ringrift_cluster.old_clients.paths import ALIASES, successor
+from ringrift_cluster.compat.paths import ALIASES, successor
 from ringrift_cluster.protocol.problems import BrokenOff, Disconnected, Problem
 from statemachine.errors import Code
 

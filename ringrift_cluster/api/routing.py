@@ -36,7 +36,7 @@ from ringrift_cluster.api.call import Call
 from ringrift_cluster.api.dependencies import STREAM, open_stream, unsupported_dependencies
 from ringrift_cluster.api.examples import EXAMPLES
 from ringrift_cluster.api.reads import read_state
-from ringrift_cluster.old_clients.reports import OldReport, names_item
+from ringrift_cluster.compat.reports import OldReport, names_item
 from ringrift_cluster.protocol import decoding
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.problems import Problem

@@ -15,7 +15,7 @@ import click
 from executors.text.suggestions import similar
 from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import Command, Group
-from ringrift_cluster.old_clients import names as old_names
+from ringrift_cluster.compat import names as old_names
 
 #: the commands under each heading of `--help`: what it says of them, the module in `commands` and the name there
 COMMANDS = {

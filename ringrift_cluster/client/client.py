@@ -56,7 +56,7 @@ def _start(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **k
         if unknown is None:
             raise
         from executors.text.suggestions import known_names
-        from ringrift_cluster.old_clients.names import FIELDS
+        from ringrift_cluster.compat.names import FIELDS
 
         near = known_names(unknown, known, FIELDS.get(unknown, ()))
         raise TypeError(f"{flow.__name__}() has no parameter {unknown!r}{near}") from error

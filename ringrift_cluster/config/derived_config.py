@@ -22,6 +22,7 @@ import psutil
 from pydantic_settings import SettingsConfigDict
 
 from executors.agent.artifacts.object_store import Bucket, parse
+from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.members import (
     DEFAULT_PORT,
     JOIN_TOKEN,
@@ -41,7 +42,6 @@ from ringrift_cluster.config.members import (
     voter_count_warning,
 )
 from ringrift_cluster.config.node_settings import SHELL_VARIABLES, Role, Settings, load
-from ringrift_cluster.old_clients.variables import ignored_variables
 from ringrift_cluster.security.secret_text import clean_secret
 from ringrift_cluster.security.tls import TlsFiles
 

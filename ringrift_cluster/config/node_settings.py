@@ -38,8 +38,8 @@ from executors.machine.owner_hours import OwnerHours
 from executors.storage.disk_errors import trouble_with
 from executors.text import files as text_files
 from executors.text import numbers
+from ringrift_cluster.compat.variables import OTHER_VARIABLES
 from ringrift_cluster.config.members import NODE_ID, SettingsError
-from ringrift_cluster.old_clients.variables import OTHER_VARIABLES
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.schema.artifacts import STORE
 

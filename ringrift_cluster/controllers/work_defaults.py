@@ -10,8 +10,8 @@ from executors.engines import modes as engine_modes
 from executors.jobs import templates
 from executors.jobs.templates import WEIGHTS
 from executors.text.suggestions import known_names, similar
+from ringrift_cluster.compat.names import PARAMETERS
 from ringrift_cluster.controllers.work_items import taking
-from ringrift_cluster.old_clients.names import PARAMETERS
 from statemachine import queries
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.work import AddWork, AddWork2

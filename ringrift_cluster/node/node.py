@@ -69,8 +69,8 @@ from ringrift_cluster.node.role import (
 from ringrift_cluster.protocol.status import LoopStatus
 from ringrift_cluster.protocol.voters import Learner
 from ringrift_cluster.raft.voter_replica import RaftReplica
-from ringrift_cluster.replication.applier import FollowerConfig
 from ringrift_cluster.replication.follower_replica import FollowerReplica
+from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.security.tls import Tls, TlsError
 
 log = logging.getLogger("ringrift.node")

@@ -12,7 +12,7 @@ from msgspec import Struct, inspect
 
 from executors.text import files as text_files
 from executors.text.suggestions import known_names
-from ringrift_cluster.old_clients.names import FIELDS
+from ringrift_cluster.compat.names import FIELDS
 from statemachine.errors import UNDECODABLE
 from statemachine.feature_levels import NEWEST, type_at
 from statemachine.settings import codec as settings_codec

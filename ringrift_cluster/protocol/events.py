@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from executors.text.suggestions import similar
-from ringrift_cluster.old_clients import names
+from ringrift_cluster.compat import names
 from statemachine.schema.cluster import Event
 
 #: what events tell of

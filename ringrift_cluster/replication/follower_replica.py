@@ -20,8 +20,9 @@ from executors.backoff import Backoff
 from executors.storage.disk_errors import trouble_with
 from ringrift_cluster.config.members import urls_in_log
 from ringrift_cluster.raft.entry_buffer import AppliedEntry
-from ringrift_cluster.replication.applier import Applier, FollowerConfig, StateDiverged
+from ringrift_cluster.replication.applier import Applier, StateDiverged
 from ringrift_cluster.replication.follower_snapshot import StoredSnapshot
+from ringrift_cluster.replication.options import FollowerConfig
 from ringrift_cluster.replication.protocol import FELL_OUT
 from ringrift_cluster.replication.voter_client import PositionRefused, TokenEnded, VoterClient, VoterFailed
 from statemachine import replica as rp

@@ -13,7 +13,7 @@ import sys
 import time
 
 from executors.workloads import games, players
-from executors.workloads.modelfile import NetSpec
+from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.play import ModelPlayer
 from ringrift_cluster.config.settings_profiles import fleet_sizes
 

@@ -17,13 +17,14 @@ from pathlib import Path
 
 from msgspec import convert, to_builtins
 
-from executors.workloads import games, net, players, selfplay, training
-from executors.workloads.compiled import Compiled
+from executors.workloads import games, players, selfplay, training
 from executors.workloads.contract import StopSignal
 from executors.workloads.engines import GumbelMcts
-from executors.workloads.modelfile import NetSpec
+from executors.workloads.nn import net
+from executors.workloads.nn.compiled import Compiled
+from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.shards import Positions
-from executors.workloads.window import Window
 from ringrift_cluster.config.settings_profiles import DEMO_SIZES, Sizes, game_config
 from ringrift_cluster.controllers.training.train import schedule
 from ringrift_cluster.controllers.training.window import window_games

@@ -22,11 +22,12 @@ CHANNELS, MAPS, HIDDEN = 32, 16, 32
 
 
 def ours(simulations: int, games_at_once: int) -> float:
-    from executors.workloads import games, net, players, selfplay
-    from executors.workloads.compiled import Compiled
+    from executors.workloads import games, players, selfplay
     from executors.workloads.contract import StopSignal
     from executors.workloads.engines import GumbelMcts
-    from executors.workloads.modelfile import NetSpec
+    from executors.workloads.nn import net
+    from executors.workloads.nn.compiled import Compiled
+    from executors.workloads.nn.modelfile import NetSpec
 
     game = games.load("connect4_2p")
     spec = NetSpec(game.key, CHANNELS, 1)

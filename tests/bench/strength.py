@@ -14,8 +14,8 @@ from pathlib import Path
 import numpy as np
 
 from executors.workloads import games, players
-from executors.workloads.dropk import Drop, DropK
-from executors.workloads.game import Array
+from executors.workloads.games.base import Array
+from executors.workloads.games.dropk import Drop, DropK
 from executors.workloads.search import Evaluator, GumbelSearch
 from tests.bench import connect_four
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from executors.agent.interactive.trial import Trial
 from executors.types import Report
-from ringrift_cluster.adoption import project
+from ringrift_cluster.projects import manifest
 
 #: template, parameters, inputs: name to the template that made it and the kind
 RUNS: tuple[tuple[str, dict[str, str], dict[str, tuple[str, str]]], ...] = (
@@ -49,7 +49,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="templates, separated by commas; what they need runs as well")
     parser.add_argument("--limit-s", type=float, default=900, help="for one template")
     chosen = parser.parse_args()
-    found = project.find(chosen.checkout.absolute(), str(chosen.python.absolute()))
+    found = manifest.find(chosen.checkout.absolute(), str(chosen.python.absolute()))
     made: dict[tuple[str, str], Path] = {}
     failures = 0
     place = Path(tempfile.mkdtemp(prefix="ringrift-scripts-"))
@@ -59,7 +59,7 @@ def main() -> int:
             failures += 1
             continue
         template = replace(
-            project.placed(project.shipped(name), found.checkout, str(chosen.python.absolute())), nice=19
+            manifest.placed(manifest.shipped(name), found.checkout, str(chosen.python.absolute())), nice=19
         )
         params = {k: v.format(games=chosen.games) for k, v in params.items()} | {"seed": "1"}
         inputs = {k: made[maker] for k, maker in needed.items()}

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from ringrift_cluster.adoption import project
+from ringrift_cluster.projects import manifest
 from tests.cluster.test_recovery import cli, status_of
-from tests.ringrift_cluster.adoption.test_checkout_files import write
+from tests.ringrift_cluster.projects.test_checkout_files import write
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
@@ -23,7 +23,7 @@ PROGRAMS = {
     "play.py": "import sys, uuid; open(sys.argv[2], 'w').writelines(f'{uuid.uuid4()}\\n' for _ in range(3))",
     "train.py": "import sys, uuid; open(sys.argv[3], 'w').write(f'{open(sys.argv[1]).read()} {uuid.uuid4()}')",
     "match.py": "import sys; print(sys.argv[3], 'won, 0 lost')",
-    project.FILE: """
+    manifest.FILE: """
 configs = ["hex8_2p"]
 [initial]
 run = "python init.py {out}/model.pt"

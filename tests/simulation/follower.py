@@ -10,8 +10,8 @@ from typing import Any, cast
 import httpx
 import msgspec
 
-from ringrift_cluster.replication.applier import FollowerConfig
 from ringrift_cluster.replication.follower_replica import FollowerReplica
+from ringrift_cluster.replication.options import FollowerConfig
 from tests.simulation.executor import Executor
 from tests.simulation.http import Answer, Http, Serve
 from tests.simulation.job_checks import JobChecks

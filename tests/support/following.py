@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ringrift_cluster.replication.applier import FollowerConfig
 from ringrift_cluster.replication.follower_replica import FollowerReplica
+from ringrift_cluster.replication.options import FollowerConfig
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from tests.support.feeding import Cluster

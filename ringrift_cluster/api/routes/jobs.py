@@ -31,7 +31,7 @@ from ringrift_cluster.api.openapi import produces, refuses
 from ringrift_cluster.api.reads import page_of, read_state
 from ringrift_cluster.api.routing import ApiRoute
 from ringrift_cluster.api.writes import commit, commit_all
-from ringrift_cluster.old_clients import reports as old_reports
+from ringrift_cluster.compat import reports as old_reports
 from ringrift_cluster.protocol.base import Outcome, Outcomes, View
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobLosses, JobView, LossQuery, Start
 from ringrift_cluster.protocol.problems import BrokenOff, Problem

@@ -9,9 +9,9 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.dependencies import NODE, READ, CurrentCall, CurrentState, Query
 from ringrift_cluster.api.reads import read_state
 from ringrift_cluster.api.routing import ApiRoute
+from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.connections.probe import node_answers
 from ringrift_cluster.monitoring.alarms import Worries
-from ringrift_cluster.old_clients.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.protocol.base import View, answer_from
 from ringrift_cluster.protocol.problems import TABLE, Problem
 from ringrift_cluster.protocol.status import (

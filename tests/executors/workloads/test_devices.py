@@ -11,10 +11,11 @@ import pytest
 import torch
 
 from executors.results.outcome import Failure, judge
-from executors.workloads import devices, evaluation, games, net, selfplay, training
+from executors.workloads import devices, evaluation, games, selfplay, training
 from executors.workloads.contract import StopSignal, WorkloadError
-from executors.workloads.modelfile import NetSpec
-from executors.workloads.window import Window
+from executors.workloads.nn import net
+from executors.workloads.nn.dataset import Window
+from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from tests.executors.results.test_outcome import PLAIN, code, work
 from tests.executors.workloads import programs

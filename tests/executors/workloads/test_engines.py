@@ -4,8 +4,8 @@ import numpy as np
 
 from executors.workloads import games
 from executors.workloads.engines import Heuristic, PolicyOnly, Random
-from executors.workloads.modelfile import NetSpec
-from executors.workloads.net import untrained
+from executors.workloads.nn.modelfile import NetSpec
+from executors.workloads.nn.net import untrained
 from tests.executors.workloads.test_search import after, compiled
 
 

@@ -5,11 +5,12 @@ from collections.abc import Callable
 import numpy as np
 import pytest
 
-from executors.workloads import games, net
-from executors.workloads.compiled import Compiled
-from executors.workloads.dropk import Drop, DropK
-from executors.workloads.game import Array
-from executors.workloads.modelfile import NetSpec
+from executors.workloads import games
+from executors.workloads.games.base import Array
+from executors.workloads.games.dropk import Drop, DropK
+from executors.workloads.nn import net
+from executors.workloads.nn.compiled import Compiled
+from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, GumbelSearch, Network, halving_schedule
 
 

@@ -11,9 +11,9 @@ from executors.engines import heuristic_weights
 from executors.game_records import importer
 from executors.workloads import games, players, selfplay, shards
 from executors.workloads.contract import StopSignal, WorkloadError
-from executors.workloads.dropk import DropK
 from executors.workloads.engines import Random
-from executors.workloads.modelfile import NetSpec
+from executors.workloads.games.dropk import DropK
+from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.selfplay import Recorder, Seating, play
 from executors.workloads.shards import Positions
 from tests.executors.workloads import programs

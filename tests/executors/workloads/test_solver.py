@@ -7,7 +7,7 @@ import random
 import numpy as np
 
 from executors.workloads import games
-from executors.workloads.dropk import Drop, DropK
+from executors.workloads.games.dropk import Drop, DropK
 from tests.bench import connect_four
 
 

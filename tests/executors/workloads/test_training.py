@@ -8,11 +8,12 @@ import numpy as np
 import pytest
 import torch
 
-from executors.workloads import games, net, selfplay, training
+from executors.workloads import games, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
-from executors.workloads.modelfile import NetSpec
-from executors.workloads.optimizer import Optimizer, levelled
-from executors.workloads.window import JUDGED, Window, validates
+from executors.workloads.nn import net
+from executors.workloads.nn.dataset import JUDGED, Window, validates
+from executors.workloads.nn.modelfile import NetSpec
+from executors.workloads.nn.optimizer import Optimizer, levelled
 from tests.executors.workloads import programs
 from tests.executors.workloads.test_shards import positions
 

@@ -18,7 +18,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services, ShutdownOrder
 from ringrift_cluster.api.examples import GPU, PEER
 from ringrift_cluster.api.limits import ApiLimits
-from ringrift_cluster.old_clients.paths import GONE
+from ringrift_cluster.compat.paths import GONE
 from statemachine import settings as st
 from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.commands import encode_command

@@ -13,9 +13,9 @@ import pytest
 
 from executors.engines import modes as engine_modes
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.node_settings import names_of_variables
 from ringrift_cluster.config.settings_profiles import Profile, commands
-from ringrift_cluster.old_clients.variables import ignored_variables
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")

@@ -12,7 +12,7 @@ from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.client import AsyncClient, NewWork
 from ringrift_cluster.client.paths import OF_WORK, PAGES, path_of
-from ringrift_cluster.old_clients.paths import GONE
+from ringrift_cluster.compat.paths import GONE
 from tests.support.endpoints import ENDPOINTS
 
 TABLES = ("work", "jobs", "peers", "settings", "models", "manifest", "artifacts")

@@ -11,8 +11,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from ringrift_cluster.api.context import Services
 from ringrift_cluster.api.routes.metrics import of_learning
 from ringrift_cluster.api.routes.raft import health
+from ringrift_cluster.compat.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.controllers.manager import POLICIES
-from ringrift_cluster.old_clients.loops import CONTROLLERS, OLD_LOOPS
 from ringrift_cluster.protocol.status import AgentStatus, LoopStatus
 from statemachine.query_results import Alarm
 from statemachine.replica import Halted

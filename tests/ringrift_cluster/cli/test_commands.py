@@ -16,8 +16,8 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import advice
 from ringrift_cluster.client import Problem, Unreachable
+from ringrift_cluster.compat import names as old_names
 from ringrift_cluster.config.node_settings import Settings
-from ringrift_cluster.old_clients import names as old_names
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.searches import BeginGeneration

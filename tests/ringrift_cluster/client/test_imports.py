@@ -21,7 +21,7 @@ COMMANDS = (
     "ringrift_cluster.client",
     "ringrift_cluster.cli",
     "ringrift_cluster.protocol",
-    "ringrift_cluster.old_clients",
+    "ringrift_cluster.compat",
 )
 #: what others made, of all that a command needs; each was chosen because it is quick to import
 OTHERS = {"click", "msgspec", "typing_extensions"}

@@ -8,8 +8,9 @@ import pytest
 import torch
 
 from executors.machine.gpu.grant import parse_setting
-from executors.workloads import games, net
-from executors.workloads.modelfile import NetSpec
+from executors.workloads import games
+from executors.workloads.nn import net
+from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.config import node_settings, settings_profiles
 from ringrift_cluster.config.members import SettingsError
 from statemachine.settings.game_configs import GameConfig

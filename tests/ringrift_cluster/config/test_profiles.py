@@ -8,7 +8,7 @@ import pytest
 
 from executors.jobs import templates
 from executors.workloads import evaluation, init, selfplay, training
-from executors.workloads.boards import CONFIGS
+from executors.workloads.games.boards import CONFIGS
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.controllers.work_items import work_item
 from statemachine.commands import encode_command

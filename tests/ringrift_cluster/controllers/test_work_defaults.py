@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from executors.engines import modes as engine_modes
-from ringrift_cluster.adoption import project
 from ringrift_cluster.api.admission.work import Notes, misfit
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
 from ringrift_cluster.controllers.work_defaults import complete, stage_problem
+from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs
 from statemachine.commands.searches import BeginGeneration, StartSearch
@@ -35,12 +35,12 @@ def adopted(request, tmp_path_factory):
     for name in ("scripts/run_self_play_soak.py", "scripts/evaluate_ai_models.py", "app/training/train.py"):
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         (checkout / name).touch()
-    found = project.find(checkout, "python", request.param)
+    found = manifest.find(checkout, "python", request.param)
     made = Fleet()
-    for path in sorted(project.TEMPLATES.glob("*.json")):
-        setting = project.placed(project.shipped(path.stem), checkout, "python")
+    for path in sorted(manifest.TEMPLATES.glob("*.json")):
+        setting = manifest.placed(manifest.shipped(path.stem), checkout, "python")
         made.apply(ChangeSetting(f"template/{path.stem}", settings_codec.encode(setting)))
-    made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(project.game_config(found, CONFIG))))
+    made.apply(ChangeSetting(f"config/{CONFIG}", settings_codec.encode(manifest.game_config(found, CONFIG))))
     return made, request.param
 
 

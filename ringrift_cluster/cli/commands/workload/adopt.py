@@ -16,19 +16,6 @@ from click.exceptions import Exit
 from msgspec.structs import replace
 
 from executors.storage.durable_files import sha256_of
-from ringrift_cluster.adoption import (
-    abilities,
-    code_versions,
-    loop_sizes,
-    project,
-    questions,
-    setting_changes,
-    stage_trials,
-)
-from ringrift_cluster.adoption.abilities import Abilities, AbilityTrials
-from ringrift_cluster.adoption.code_versions import PackedVersion
-from ringrift_cluster.adoption.project import BadProject, Project
-from ringrift_cluster.adoption.stage_trials import StageResult
 from ringrift_cluster.cli.commands.workload.trial_output import told
 from ringrift_cluster.cli.commands.workload.versions import publish
 from ringrift_cluster.cli.core.command import Argument, Option
@@ -37,6 +24,12 @@ from ringrift_cluster.cli.core.interrupts import interrupts
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.projects import capabilities as abilities
+from ringrift_cluster.projects import code_versions, manifest, setting_changes, sizing, stage_trials, wizard
+from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials
+from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.manifest import BadProject, Project
+from ringrift_cluster.projects.stage_trials import StageResult
 from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
@@ -100,9 +93,9 @@ def adopt(
     """Have the loop run the programs of a checkout. They travel to the nodes."""
     checkout = checkout.expanduser().absolute()
     try:
-        if not dry_run and questions.is_needed(checkout):
-            questions.for_stages(checkout)
-        interpreter = project.python_of(checkout, python)
+        if not dry_run and wizard.is_needed(checkout):
+            wizard.for_stages(checkout)
+        interpreter = manifest.python_of(checkout, python)
         with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as place:
             one = _Adoption(client, checkout, interpreter, gpus, config, of_project)
             copy = one.found if in_place else one.pack(Path(place), quiet=call.as_json, dry_run=dry_run)
@@ -137,15 +130,15 @@ class _Adoption:
         # A node that has just started may not know yet what its cluster has.
         self._level = client.status(View(consistency=Consistency.LINEARIZABLE)).feature_level
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
-        found = project.find(checkout, python, self.gpus)
+        found = manifest.find(checkout, python, self.gpus)
         self.keys = tuple(configs or found.configs)
         self._there = {row.name: row for row in client.settings().settings if row.version}
         self._name = name or setting_changes.project_name(self._there, found.checkout)
         own = str(found.checkout), self._name
         self._others = setting_changes.templates_of_others(self._there, own, self.keys)
         first = setting_changes.first_checkout(self._there, self._name, found.checkout)
-        self.found = project.apart(found, self._others, first)
-        self.configs = {key: project.game_config(self.found, key) for key in self.keys}
+        self.found = manifest.apart(found, self._others, first)
+        self.configs = {key: manifest.game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
             _refuse_other_models(client, self._there.get(f"config/{key}"), key, value)
         self._packed: PackedVersion | None = None
@@ -173,14 +166,14 @@ class _Adoption:
             for key, value in self.configs.items()
         }
         can = {key: tried.abilities for tried in trials for key in tried.keys if tried.abilities}
-        if (self.found.checkout / project.FILE).is_file():
+        if (self.found.checkout / manifest.FILE).is_file():
             can = setting_changes.remembered(self._there, known) | can
         for key, ability in can.items():
             fit = abilities.fitted(self.found, ability, max(jobs, 1), self.configs[key].players, known[key])
             self.found = replace(self.found, stages=fit.stages)
-            self.configs[key] = project.game_config(fit, key)
+            self.configs[key] = manifest.game_config(fit, key)
         notes = list(dict.fromkeys(note for one in can.values() for note in one.notes))
-        return notes + [f"{key}: {loop_sizes.in_words(one)}" for key, one in self.configs.items()]
+        return notes + [f"{key}: {sizing.in_words(one)}" for key, one in self.configs.items()]
 
     def write(
         self, stages: list[StageResult], trials: list[_Tried], notes: list[str], *, reset: bool, dry_run: bool
@@ -243,7 +236,7 @@ def _tried(
                 if stage.stage == "initial" and stage.file and _begins_with_trial(client, found, keys[0]):
                     _refuse_known_weights(client, keys[0], Path(stage.file), first)
             can = None
-            if run and (found.checkout / project.FILE).is_file() and not any(stage.problem for stage in stages):
+            if run and (found.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
                 more = AbilityTrials(found, keys[0], stages, place, interrupted=interrupted, observer=observer)
                 can = more.find(configs[keys[0]].gate.baselines)
                 stages += can.failed
@@ -301,9 +294,11 @@ def _settings(found: Project, python: str, configs: dict[str, GameConfig], level
     A cluster below level 3 does without what came with it. What came before is needed, and asks for the level.
     """
     templates = {stage.template: stage.program for stage in found.stages}
-    if not (found.checkout / project.FILE).is_file():
-        others = sorted(path.stem for path in project.TEMPLATES.glob("*.json"))
-        templates = {name: project.placed(project.shipped(name), found.checkout, python) for name in others} | templates
+    if not (found.checkout / manifest.FILE).is_file():
+        others = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
+        templates = {
+            name: manifest.placed(manifest.shipped(name), found.checkout, python) for name in others
+        } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
     values = {name: code_versions.placed(value, found) for name, value in values.items()}
     named = {**values, **{f"config/{key}": value for key, value in configs.items()}}

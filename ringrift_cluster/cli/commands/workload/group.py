@@ -15,8 +15,6 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.jobs.project_build import in_tree
 from executors.text import files as text_files
 from executors.types import Progress, Report
-from ringrift_cluster.adoption.code_versions import make
-from ringrift_cluster.adoption.project import BadProject
 from ringrift_cluster.cli.commands.workload.adopt import adopt
 from ringrift_cluster.cli.commands.workload.update import update
 from ringrift_cluster.cli.commands.workload.versions import use, versions
@@ -27,6 +25,8 @@ from ringrift_cluster.cli.render.format import pairs
 from ringrift_cluster.cli.render.output import emit, emit_json, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.controllers.work_defaults import renamed
+from ringrift_cluster.projects.code_versions import make
+from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.protocol.decoding import decode_setting
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Started, Try
 from statemachine.settings import codec as settings_codec

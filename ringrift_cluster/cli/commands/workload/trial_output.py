@@ -9,10 +9,10 @@ from pathlib import Path
 from threading import Event, Thread
 
 from executors.types import Progress
-from ringrift_cluster.adoption import stage_trials
-from ringrift_cluster.adoption.stage_trials import StageResult
 from ringrift_cluster.cli.render.format import pairs
 from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.projects import stage_trials
+from ringrift_cluster.projects.stage_trials import StageResult
 
 #: nothing is said for so long at most
 QUIET_S = 5.0

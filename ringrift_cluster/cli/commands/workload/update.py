@@ -10,18 +10,15 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from ringrift_cluster.adoption import (
-    code_versions,
-    project,
-    setting_changes,
-)
-from ringrift_cluster.adoption.project import BadProject, NoProject
 from ringrift_cluster.cli.commands.workload.adopt import OfProject, adopt
 from ringrift_cluster.cli.commands.workload.versions import publish
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
 from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.cli.render.table import Printable
+from ringrift_cluster.projects import code_versions, setting_changes
+from ringrift_cluster.projects import manifest as project
+from ringrift_cluster.projects.manifest import BadProject, NoProject
 from statemachine.settings.projects import ProjectVersion
 
 

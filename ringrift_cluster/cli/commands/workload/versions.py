@@ -9,15 +9,15 @@ from typing import Annotated
 
 from msgspec.structs import replace
 
-from ringrift_cluster.adoption import checkout_files, setting_changes
-from ringrift_cluster.adoption.code_versions import PackedVersion
-from ringrift_cluster.adoption.project import Project
-from ringrift_cluster.adoption.setting_changes import Settings
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, fail
 from ringrift_cluster.cli.render.format import ago
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.projects import checkout_files, setting_changes
+from ringrift_cluster.projects.code_versions import PackedVersion
+from ringrift_cluster.projects.manifest import Project
+from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, VersionView
 from statemachine.work.project_versions import PROJECT
 

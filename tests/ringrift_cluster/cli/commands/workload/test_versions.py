@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from ringrift_cluster.adoption import project
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
+from ringrift_cluster.projects import manifest
 from statemachine.commands.artifacts import DropHolder
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
-from tests.ringrift_cluster.adoption.test_adoption import FILE, PROGRAMS
-from tests.ringrift_cluster.adoption.test_checkout_files import git, write
+from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
+from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.feeding import Voter, services_of
 from tests.support.served import served
 
@@ -60,7 +60,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
     made = tmp_path / "othello"
-    for name, text in {**PROGRAMS, project.FILE: FILE, ".gitignore": "data/"}.items():
+    for name, text in {**PROGRAMS, manifest.FILE: FILE, ".gitignore": "data/"}.items():
         write(made, name, text=text)
     git(made, "init", "-q")
     committed(made)
@@ -110,13 +110,13 @@ def test_all_stages_run_the_version_that_one_command_brings_and_another_takes_ba
 
 def test_changed_stages_are_adopted_again_and_keep_what_the_team_has_set(checkout: Path, shell: Shell) -> None:
     shell.adopt(checkout, "--config", "hex8_3p")
-    write(checkout, project.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
+    write(checkout, manifest.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
     said = shell.run("update", checkout)
     assert "ringrift.toml has changed, so its stages are adopted again" in said
     assert list(shell.state.configs()) == ["hex8_3p"]
     assert shell.state.configs()["hex8_3p"].selfplay.stage.params == {"temperature": "0.7"}
     selected = shell.project().selected
-    write(checkout, project.FILE, text=FILE.replace("play.py", "pley.py"))
+    write(checkout, manifest.FILE, text=FILE.replace("play.py", "pley.py"))
     said = shell.run("update", checkout, code=1)
     assert "selfplay failed" in said
     assert f"New jobs go on with version {selected[:12]}" in said
@@ -147,7 +147,7 @@ def test_another_clone_brings_versions_of_a_project_that_it_names(checkout: Path
     git(tmp_path, "clone", "-q", str(checkout), str(clone))
     write(clone, "play.py", text=PROGRAMS["play.py"] + "\n")
     shell.run("update", clone, "--project", "othello")
-    write(clone, project.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
+    write(clone, manifest.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
     shell.run("update", clone, "--project", "othello")
     assert list(shell.state.projects()) == ["othello"]
     assert (len(shell.project().versions), shell.project().checkout) == (3, str(checkout))

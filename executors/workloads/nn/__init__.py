@@ -1,0 +1,1 @@
+"""The built-in network: architecture, optimizer, dataset, model files and ONNX inference."""

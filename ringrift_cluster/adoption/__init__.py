@@ -1,1 +1,0 @@
-"""Makes the templates and the loop's configs for a project of one's own, from its checkout."""

@@ -1,0 +1,1 @@
+"""A user's project: its `ringrift.toml`, the packaging of its code, and trial runs."""

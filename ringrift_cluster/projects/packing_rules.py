@@ -1,0 +1,158 @@
+"""Keeps secrets and virtual environments out of packed code, and applies the user's `.ringriftignore`.
+
+Nothing that looks like a secret is packed without a notice. Untracked files are left out. Tracked files are already
+shared with everyone who can read the repository, and programs may depend on them, so they are packed; only a private
+key or cluster token outside of tests and examples is refused.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence, Set
+from fnmatch import fnmatchcase
+from functools import cache
+from pathlib import Path, PurePosixPath
+
+from msgspec import Struct
+
+from executors.text import files as text_files
+from ringrift_cluster.projects import secret_files
+from ringrift_cluster.projects.manifest import BadProject
+
+FILE = ".ringriftignore"
+#: directories in which a committed key or token is taken for a fixture
+FIXTURE_FOLDERS = frozenset(
+    {"test", "tests", "__tests__", "testing", "testdata", "test_data", "fixtures", "example", "examples", "doc", "docs"}
+)
+#: a directory with one of these is a virtual environment
+ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
+#: paths that one notice names
+MAX_NAMED = 20
+
+
+class Rules(Struct, frozen=True):
+    """The content of `.ringriftignore`."""
+
+    #: patterns of files and directories to leave out
+    ignored: tuple[str, ...] = ()
+    #: the files that lines with `!` name; they are packed whatever else applies to them
+    forced: frozenset[str] = frozenset()
+
+
+def read(root: Path) -> Rules:
+    """Read the `.ringriftignore` of a checkout, if it has one. Raises BadProject."""
+    file = root / FILE
+    try:
+        lines = text_files.read(file).splitlines() if file.exists() else []
+    except (OSError, text_files.BadText) as error:
+        raise BadProject(f"{file} cannot be read: {error}") from error
+    ignored: list[str] = []
+    forced: set[str] = set()
+    for number, line in enumerate(map(str.strip, lines), 1):
+        if not line or line.startswith("#"):
+            continue
+        pattern = line.removeprefix("!").strip().rstrip("/")
+        parts = PurePosixPath(pattern.lstrip("/")).parts
+        if not parts or ".." in parts or any("**" in part and part != "**" for part in parts):
+            raise BadProject(f"line {number} of {file} is {line!r}; expected a path or pattern inside the checkout")
+        if line.startswith("!"):
+            forced.update(_files_at(root, "/".join(parts)))
+        else:
+            ignored.append(f"/{'/'.join(parts)}" if "/" in pattern else pattern)
+            if parts[0] == "**" and parts[1:]:
+                ignored.append(f"/{'/'.join(parts[1:])}")  # `**/` also matches no directory at all
+    return Rules(tuple(ignored), frozenset(forced))
+
+
+def _files_at(root: Path, pattern: str) -> Iterator[str]:
+    """Yield the files that match a pattern, and those in matching directories."""
+    for match in root.glob(pattern):
+        for file in match.rglob("*") if match.is_dir() and not match.is_symlink() else (match,):
+            path = file.relative_to(root)
+            behind_link = any((root / folder).is_symlink() for folder in path.parents[:-1])
+            if (file.is_symlink() or file.is_file()) and ".git" not in path.parts and not behind_link:
+                yield str(path)
+
+
+def matches(path: PurePosixPath, patterns: Iterable[str]) -> bool:
+    """Match a pattern with a slash against the whole path, and any other against the last component."""
+    return any(
+        fnmatchcase(str(path), pattern.lstrip("/")) if "/" in pattern else fnmatchcase(path.name, pattern)
+        for pattern in patterns
+    )
+
+
+def without_ignored(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
+    """Remove what the user ignores, and untracked virtual environments. Return the remaining paths and notices."""
+
+    @cache
+    def is_ignored(path: PurePosixPath) -> bool:
+        return bool(path.parts) and (matches(path, rules.ignored) or is_ignored(path.parent))
+
+    @cache
+    def environment_of(folder: PurePosixPath) -> str:
+        if not folder.parts:
+            return ""
+        is_environment = any((root / folder / mark).exists() for mark in ENVIRONMENT_MARKS)
+        return environment_of(folder.parent) or (str(folder) if is_environment else "")
+
+    packed, notices = [], set()
+    for path in paths:
+        if path in rules.forced:
+            packed.append(path)
+        elif is_ignored(PurePosixPath(path)):
+            continue
+        elif not (environment := environment_of(PurePosixPath(path).parent)):
+            packed.append(path)
+        elif path in tracked:
+            packed.append(path)
+            notices.add(f"warning: {environment} is a virtual environment, and is packed because git tracks it")
+        else:
+            notices.add(f"left out: {environment} is a virtual environment; a [build] can create one on each node")
+    return packed, sorted(notices)
+
+
+def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
+    """Remove untracked secrets. Return the remaining paths and notices. Raises BadProject and OSError."""
+    # git does not record these permissions, so they say nothing about a tracked file.
+    private = secret_files.deliberately_private(root, paths) - tracked
+    packed, refused = [], []
+    left_out: dict[str, list[str]] = defaultdict(list)
+    exposed: dict[str, list[str]] = defaultdict(list)
+    for path in paths:
+        content = secret_files.by_content(root / path)
+        reason = content or secret_files.by_name(path) or ("is readable only by its owner" if path in private else "")
+        if not reason:
+            packed.append(path)
+        elif path not in tracked and path not in rules.forced:
+            left_out[reason].append(path)
+        elif content and path not in rules.forced and not _is_fixture(path):
+            refused.append(f"{path} {content}")
+        else:
+            packed.append(path)
+            exposed[reason].append(path)
+    if refused:
+        raise BadProject(
+            f"git tracks secrets that every node could read: {some_of(refused)}. Add the line `PATH` to "
+            f"{root / FILE} to leave such a file out, or `!PATH` to pack it"
+        )
+    notices = [
+        f"left out, because it {reason}: {some_of(files)} (`!PATH` in {FILE} packs a file)"
+        for reason, files in left_out.items()
+    ]
+    notices += [
+        f"warning: packed for every node to read, although it {reason}: {some_of(files)}"
+        for reason, files in exposed.items()
+    ]
+    return packed, notices
+
+
+def _is_fixture(path: str) -> bool:
+    *folders, name = PurePosixPath(path.lower()).parts
+    return name.startswith("test_") or not FIXTURE_FOLDERS.isdisjoint(folders)
+
+
+def some_of(names: Sequence[str]) -> str:
+    """Join the first names, and count the others."""
+    more = len(names) - MAX_NAMED
+    return ", ".join(sorted(names)[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")

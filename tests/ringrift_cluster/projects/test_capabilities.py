@@ -1,0 +1,154 @@
+"""Adopting tries what programs can do and how fast they are, and the sizes of the loop follow from that."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from ringrift_cluster.projects import manifest
+from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials, fitted, measure
+from ringrift_cluster.projects.sizing import ProgramSpeed, choose
+from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
+
+#: an engine with options of its own and four verbs; a match of equal players is won by who begins
+ENGINE = """
+import random, sys
+verb, *words = sys.argv[1:]
+given = dict(word.split("=") for word in words)
+if verb == "new":
+    open(given["to"], "w").write("weights")
+elif verb == "record":
+    assert "weights" in open(given["net"]).read()
+    random.seed(given["chance"])
+    open(given["to"], "w").writelines(f"{random.random()}\\n" for _ in range(int(given["rounds"])))
+elif verb == "learn":
+    open(given["to"], "w").write("weights " + str(len(open(given["from"]).readlines())))
+else:
+    if given["blue"] != "random":
+        open(given["blue"])
+    print("Red", given["rounds"], "Blue 0")
+"""
+FILE = """
+configs = ["race_2p"]
+[initial]
+run = "python engine.py new to={out}/net"
+outputs = [{ glob = "net", kind = "model" }]
+[selfplay]
+run = "python engine.py record net={model} rounds={games} chance={seed} to={out}/games"
+outputs = [{ glob = "games", kind = "games", count = "lines", unit = "games" }]
+[training]
+run = "python engine.py learn from={games-0000.npz} to={out}/net"
+outputs = [{ glob = "net", kind = "model" }]
+[evaluation]
+run = "python engine.py duel red={a} blue={b} rounds={games}"
+summary = "Red (?P<wins>[0-9]+) Blue (?P<losses>[0-9]+)"
+seats_a = 1
+"""
+
+
+def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Abilities]:
+    """What the trials find of the engine when its source or its file is changed in these places."""
+    checkout = place / "checkout"
+    checkout.mkdir()
+    for name, text in {"engine.py": ENGINE, manifest.FILE: FILE}.items():
+        for old, new in changes.items():
+            text = text.replace(old, new)
+        (checkout / name).write_text(text)
+    found = manifest.find(checkout, sys.executable)
+    stages = list(try_stages(found, "race_2p", sys.executable, place, run=True))
+    assert not any(stage.problem for stage in stages), stages
+    trials = AbilityTrials(found, "race_2p", stages, place, interrupted=lambda: False, observer=TrialObserver())
+    return found, trials.find(["random"])
+
+
+def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_path: Path) -> None:
+    checkout, found = found_in(tmp_path, {})
+    assert not found.failed
+    assert found.baselines == ("random",)
+    assert [note for note in found.notes if "gives the first one 100% of the points" in note]
+    known = manifest.game_config(checkout, "race_2p")
+    for known_before, cap in ((None, 1_000), (known, known.gate.cap_games)):
+        loop = fitted(checkout, found, 2, 2, known_before)
+        assert loop.stages[-1].program.seats_a is None
+        assert manifest.game_config(loop, "race_2p").gate.cap_games == cap
+
+
+def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> None:
+    flaws = {
+        'open(given["blue"])': 'open(given["blue"], "a")',
+        'random.seed(given["chance"])': "random.seed(1)",
+        'int(given["rounds"])': "7",
+    }
+    checkout, found = found_in(tmp_path, flaws)
+    assert (found.baselines, found.fixed_games) == ((), 7)
+    said = "; ".join(found.notes)
+    assert "'random' is no player to it" in said
+    assert "plays 7 games, whatever number it is given" in said
+    assert "selfplay makes the same file in each job" in said
+    selfplay = manifest.game_config(fitted(checkout, found, 2, 2, None), "race_2p").selfplay
+    assert (selfplay.games_per_job, selfplay.job_ms) == (7, 0)
+
+
+def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_path: Path) -> None:
+    # Only with the same model are its games the same.
+    changes = {" chance={seed}": "", 'random.seed(given["chance"])': 'random.seed(open(given["net"]).read())'}
+    _, found = found_in(tmp_path, changes)
+    assert "give its command {seed}" in "; ".join(found.notes)
+
+
+def test_a_selfplay_that_draws_its_own_chance_needs_no_seed(tmp_path: Path) -> None:
+    _, found = found_in(tmp_path, {" chance={seed}": "", 'random.seed(given["chance"])': "random.seed()"})
+    assert "{seed}" not in "; ".join(found.notes)
+
+
+def test_a_model_that_only_its_training_can_read_is_no_model(tmp_path: Path) -> None:
+    _, found = found_in(tmp_path, {'"weights " + str': '"wheights " + str'})
+    (failed,) = found.failed
+    assert failed.stage == "selfplay"
+    assert "works with the first model, and not with that of the training: it exited" in failed.problem
+
+
+@given(start_s=st.floats(0.3, 19), game_s=st.floats(0.001, 5))
+def test_a_few_runs_tell_the_start_from_the_games(start_s: float, game_s: float) -> None:
+    spent = []
+
+    def run(games: int) -> tuple[int, float]:
+        spent.append(start_s + games * game_s)
+        return games, spent[-1]
+
+    speed, _ = measure(run, 2, start_s + 2 * game_s)
+    seconds = start_s + 50 * game_s
+    assert speed.start_s + 50 * speed.game_s == pytest.approx(seconds, rel=0.01)
+    assert sum(spent) <= 4 * max(start_s + 2 * game_s, 20)
+
+
+@given(
+    play=st.floats(0.0001, 300),
+    match=st.floats(0.0001, 300),
+    train=st.floats(0, 1),
+    start=st.floats(0.3, 60),
+    jobs=st.integers(1, 5_000),
+    players=st.integers(2, 4),
+)
+def test_the_loop_suits_the_speeds_and_the_fleet(
+    play: float, match: float, train: float, start: float, jobs: int, players: int
+) -> None:
+    speeds = {
+        "selfplay": ProgramSpeed(start, play),
+        "training": ProgramSpeed(start, train),
+        "evaluation": ProgramSpeed(start, match),
+    }
+    loop = choose(speeds, jobs, players)
+    selfplay, training, gate = loop["selfplay"], loop["training"], loop["gate"]
+    between, group = training["games_between"], 2 if players == 2 else 2 * players
+    assert between <= training["window_games"] <= 10 * between
+    assert 1 <= selfplay["games_per_job"] <= between < selfplay["ahead_games"]
+    assert jobs / (selfplay["job_ms"] / 1_000) <= 9, "ends of jobs in a second"
+    assert gate["floor_games"] % group == 0
+    assert 1 <= gate["groups_per_job"] * group <= gate["floor_games"] <= gate["cap_games"]
+    if start < 2 and play < 3 and jobs < 50:
+        assert between * play / jobs + start <= 120, "the first training of a small project comes within two minutes"

@@ -1,0 +1,129 @@
+"""Which files of a checkout travel."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from ringrift_cluster.projects import checkout_files
+from ringrift_cluster.projects.manifest import BadProject
+
+
+def git(folder: Path, *words: str) -> str:
+    who = ["-c", "user.name=a", "-c", "user.email=a@b", "-c", "protocol.file.allow=always"]
+    return subprocess.run(["git", *who, *words], cwd=folder, check=True, capture_output=True, text=True).stdout.strip()
+
+
+def write(folder: Path, *paths: str, text: str = "x") -> None:
+    for path in paths:
+        (folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (folder / path).write_text(text)
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Path:
+    folder = tmp_path / "othello"
+    write(folder, "play.py", "größe.py", "removed.py", "venv/tracked")
+    write(folder, ".gitignore", text="data/\n")
+    git(folder, "init", "-q")
+    git(folder, "add", "-A")
+    git(folder, "commit", "-qm", "1")
+    return folder
+
+
+def test_all_that_git_does_not_ignore_travels_and_what_each_machine_makes_itself_stays(repository: Path) -> None:
+    found = checkout_files.find(repository)
+    assert sorted(found.paths) == [".gitignore", "größe.py", "play.py", "removed.py", "venv/tracked"]
+    assert (found.commit, found.clean) == (git(repository, "rev-parse", "HEAD"), True)
+    (repository / "removed.py").unlink()
+    write(repository, "data/games.db", "new/step.py", ".venv/bin/python", "new/__pycache__/step.pyc", ".env")
+    (repository / "latest").symlink_to("new")
+    found = checkout_files.find(repository)
+    assert sorted(found.paths) == [".gitignore", "größe.py", "latest", "new/step.py", "play.py", "venv/tracked"]
+    assert not found.clean
+
+
+def test_files_of_submodules_travel_and_one_without_files_is_named(
+    repository: Path, tmp_path: Path, monkeypatch
+) -> None:
+    git(tmp_path, "clone", "-q", str(repository), "engine")
+    git(repository, "submodule", "add", "-q", str(tmp_path / "engine"), "lib/engine")
+    git(repository, "commit", "-qm", "2")
+    write(repository, "lib/engine/patch.py", "lib/engine/data/left-here")
+    found = checkout_files.find(repository)
+    assert {"lib/engine/play.py", "lib/engine/patch.py", ".gitmodules"} < set(found.paths)
+    assert "lib/engine/data/left-here" not in found.paths
+    assert not found.clean
+    git(tmp_path, "clone", "-q", str(repository), "fresh")
+    with monkeypatch.context() as hook:
+        hook.setenv("GIT_DIR", str(repository / ".git"))
+        hook.setenv("GIT_INDEX_FILE", str(repository / ".git/index"))
+        assert checkout_files.find(repository) == found
+    fresh = checkout_files.find(tmp_path / "fresh")
+    assert fresh.empty == ("lib/engine/",)
+    assert fresh.clean
+
+
+def test_links_that_lead_out_of_the_checkout_stay_at_home_and_are_named(repository: Path, tmp_path: Path) -> None:
+    write(tmp_path, "elsewhere/openings.txt")
+    for name, end in (
+        ("gone.py", "/Users/a/gone.py"),
+        ("far", "../elsewhere/openings.txt"),
+        ("in", "play.py"),
+    ):
+        (repository / name).symlink_to(end)
+    git(repository, "add", "-A")
+    found = checkout_files.find(repository)
+    assert {*found.outward} == {"far", "gone.py"}
+    assert "in" in found.paths
+    assert not {*found.outward} & {*found.paths}
+
+
+def test_a_folder_of_a_repository_travels_without_the_rest(repository: Path) -> None:
+    write(repository, "engines/a/play.py", "engines/b/play.py")
+    git(repository, "add", "-A")
+    git(repository, "commit", "-qm", "2")
+    write(repository, "engines/b/new.py")
+    found = checkout_files.find(repository / "engines/a")
+    assert found.paths == ("play.py",)
+    assert found.clean
+
+
+def test_a_folder_without_git_travels_without_what_its_gitignore_names(tmp_path: Path) -> None:
+    write(tmp_path, "play.py", "sub/a.py", "sub/out/x", "data/x", "logs/x", ".venv/x", "sub/.pytest_cache/x", "a.log")
+    write(tmp_path, ".gitignore", text="# made\n\n*.log\n/data/\nsub/out\nlogs\n!kept\n")
+    (tmp_path / "link").symlink_to("sub")
+    os.mkfifo(tmp_path / "pipe")
+    found = checkout_files.find(tmp_path)
+    assert sorted(found.paths) == [".gitignore", "link", "play.py", "sub/a.py"]
+    assert (found.commit, found.clean) == ("", True)
+
+
+def test_a_folder_that_a_repository_around_it_ignores_travels_like_one_without_git(repository: Path) -> None:
+    write(repository, "data/project/play.py")
+    assert checkout_files.find(repository / "data/project").paths == ("play.py",)
+
+
+def test_too_large_a_version_is_refused_with_what_makes_it_so(repository: Path) -> None:
+    write(repository, "models/old/a.pt", "models/old/b.pt")
+    for name in "ab":
+        os.truncate(repository / f"models/old/{name}.pt", checkout_files.MAX_BYTES * 6 // 10)
+    with pytest.raises(BadProject, match=r"have 600 MB, and a version may have 500: models/old has 600 MB"):
+        checkout_files.find(repository)
+    for name in "cde":
+        write(repository, name)
+        os.truncate(repository / name, checkout_files.MAX_BYTES)
+    with pytest.raises(BadProject, match="models has 600 MB"):
+        checkout_files.find(repository)
+
+
+def test_what_git_says_is_passed_on_when_it_lists_nothing(repository: Path, monkeypatch) -> None:
+    (repository / ".git/config").write_text("[broken")
+    with pytest.raises(BadProject, match=r"git does not list the files of .*: fatal: bad config"):
+        checkout_files.find(repository)
+    monkeypatch.setenv("PATH", "")
+    with pytest.raises(BadProject, match="git cannot be run"):
+        checkout_files.find(repository)
