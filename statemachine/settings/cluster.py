@@ -9,7 +9,7 @@ A setting is named by its group, or by group/key. Its value is JSON text, which 
     artifacts          how files are copied between nodes
     config/KEY         one game config: its selfplay, training and evaluation, in `statemachine.settings.game_configs`
     template/NAME      how an agent starts the program of a work item, in `statemachine.settings.templates`
-    project/NAME       the versions of a project's code that travel to the nodes, in `statemachine.work.project_versions`
+    project/NAME       the uploaded code versions of a project, in `statemachine.settings.projects`
     host/NAME          a machine with only an SSH server, and the node that runs jobs on it
     controller/NAME    whether a controller runs
     machine/NAME       a machine that has a node or shall have one: how it is reached, what it has, who rents it out

@@ -36,7 +36,8 @@ class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
 class Restart(Struct, frozen=True, forbid_unknown_fields=True):
     """How a program that failed is started again on its node, before its failure is reported and the item moves.
 
-    What would fail again at once, or was ended by others, is never started again: see `executors.agent.runner.restart_policy`.
+    What would fail again at once, or was ended by others, is never started again:
+    see `executors.agent.runner.restart_policy`.
     """
 
     #: starts after the first one, under one job

@@ -94,8 +94,8 @@ def compare_champions(champion: str, other: str, elo: float, stderr: float) -> C
     """One run of each: whether a branch's champion is stronger than the other one.
 
     `elo` is the difference of their ratings, and `stderr` the standard error of this difference. Both stand in the row
-    of `champion` when `rankings` of `evaluation/elo.py` holds the other one at 0. The errors of two ratings do not add up
-    to it: a great part of them is how far both are from the baseline.
+    of `champion` when `rankings` of `evaluation/elo.py` holds the other one at 0. The errors of two ratings do not add
+    up to it: a great part of them is how far both are from the baseline.
     """
     half = half_interval(ERROR) * stderr
     low, high = math.floor(elo - half), math.ceil(elo + half)
