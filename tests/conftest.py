@@ -13,6 +13,8 @@ from typing import Any
 
 import pytest
 
+pytest_plugins = ["pytester", "tests.support.selection"]
+
 #: what runs longest: clusters of processes, and hours of virtual time
 LONGEST = ("tests/cluster/", "tests/simulation/", "tests/fleet/", "tests/dashboard/")
 #: how long an asynchronous test may take on a busy machine

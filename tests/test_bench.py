@@ -27,6 +27,7 @@ def test_the_table_compares_what_was_measured_and_names_what_was_not() -> None:
     assert table[-1] == "Not measured: PostgreSQL is not installed"
 
 
+@pytest.mark.long("bench")
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_the_client_of_etcd_puts() -> None:
     with tempfile.TemporaryDirectory() as folder:

@@ -21,7 +21,7 @@ from tests.support.pki import Authority
 
 pytestmark = [
     pytest.mark.cluster,
-    pytest.mark.skipif(not os.environ.get("RINGRIFT_TEST_FLOOD"), reason="make fuzz runs it"),
+    pytest.mark.long("fuzz"),
 ]
 CAP = ConnectionLimits().connections
 #: of one idle connection, with what TLS keeps of it

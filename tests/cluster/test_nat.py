@@ -154,7 +154,7 @@ def hidden(folder: Path) -> Iterator[HiddenCluster]:
 
 def test_a_follower_that_nobody_can_dial_is_reached_through_its_channel(tmp_path: Path) -> None:
     if why := missing():
-        pytest.skip(why)
+        pytest.skip(f"unsupported here: {why}")
     sweep()
 
     def scenario() -> None:

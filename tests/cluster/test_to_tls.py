@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -50,7 +49,7 @@ def restart(cluster: TestCluster, name: str, **changes: object) -> NodeProcess:
     return node
 
 
-@pytest.mark.skipif(not os.environ.get("RINGRIFT_TEST_LONG"), reason="make voters runs it")
+@pytest.mark.long("voters")
 def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: TestCluster, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "pki")
     trust = client_context(authority.ca)

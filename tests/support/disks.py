@@ -19,7 +19,7 @@ def small_disk(folder: Path, mebibytes: int) -> Iterator[Path]:
         ["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "test", str(folder)], capture_output=True, check=False
     )
     if mounted.returncode:
-        pytest.skip("mounting a disk takes root")
+        pytest.skip("unsupported here: mounting a disk takes root")
     try:
         yield folder
     finally:

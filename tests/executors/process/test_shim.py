@@ -297,7 +297,7 @@ def test_what_is_left_of_an_attempt_is_ended_by_its_mark_and_record(keep: Keep) 
     assert shim_client.exit_record(kept.folder) is None
 
 
-@pytest.mark.skipif(not hasattr(os, "sched_getaffinity"), reason="no affinity on this system")
+@pytest.mark.skipif(not hasattr(os, "sched_getaffinity"), reason="unsupported here: no CPU affinity")
 def test_a_program_runs_on_the_cores_that_jobs_may_use(keep: Keep) -> None:
     last = max(os.sched_getaffinity(0))
     kept = keep("import os; print(sorted(os.sched_getaffinity(0)), flush=True)", cpus=(last,))

@@ -494,7 +494,7 @@ def test_exit_codes_mean_what_the_template_says(tmp_path: Path) -> None:
     assert (report.verdict, report.error_class) == ("failed", "preempted")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets the shim adopt orphans")
+@pytest.mark.skipif(sys.platform != "linux", reason="unsupported here: only Linux lets the shim adopt orphans")
 def test_a_grandchild_with_a_session_of_its_own_and_a_clean_environment_is_ended_with_its_program(
     tmp_path: Path,
 ) -> None:
