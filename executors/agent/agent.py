@@ -171,7 +171,14 @@ class Agent:
             cpus=host.cores_for_jobs(self.options.reserve_cpus),
         )
         if driver is None:
-            self.context.projects = ProjectBuilds(self.context, lambda: self.runners.versions())
+            self.context.projects = ProjectBuilds(
+                data_dir / "projects",
+                lambda: self.runners.versions(),
+                disk=self.context.disk,
+                clock=self.context.clock,
+                boot_id=self.context.boot_id,
+                disk_floor=self.options.disk_floor,
+            )
         self._lent_pool = self.context.blobs.pool is None
         if self._lent_pool:
             self.context.blobs.pool = disk

@@ -16,9 +16,9 @@ import os
 import shutil
 import sys
 from collections.abc import Awaitable, Callable, Collection
+from concurrent.futures import Executor
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 from zlib import crc32
 
 import msgspec
@@ -26,6 +26,8 @@ from msgspec import Struct
 
 from executors.jobs import project_build
 from executors.jobs.project_build import BuildFailed
+from executors.machine.disk_floor import DiskFloor
+from executors.machine.host import Clock
 from executors.process import control as process_control
 from executors.process import shim_client
 from executors.process.shim_client import ShimOrder
@@ -33,10 +35,8 @@ from executors.storage import packed_tree
 from executors.storage.durable_files import write_atomically
 from executors.storage.file_copies import remove_tree
 from executors.storage.packed_tree import BadTree
+from executors.threads import on_thread
 from statemachine.settings.projects import ProjectVersion
-
-if TYPE_CHECKING:
-    from executors.agent.context import AgentContext
 
 log = logging.getLogger(__name__)
 
@@ -57,9 +57,21 @@ class Ready(Struct, frozen=True):
 class ProjectBuilds:
     """Belongs to the agent's loop. `in_use` returns the versions of the jobs that are not over."""
 
-    def __init__(self, context: AgentContext, in_use: Callable[[], Collection[str]]) -> None:
-        self._root = context.data_dir / "projects"
-        self._context = context
+    def __init__(
+        self,
+        root: Path,
+        in_use: Callable[[], Collection[str]],
+        *,
+        disk: Executor,
+        clock: Clock,
+        boot_id: str,
+        disk_floor: DiskFloor,
+    ) -> None:
+        self._root = root
+        self._disk = disk
+        self._clock = clock
+        self._boot_id = boot_id
+        self._disk_floor = disk_floor
         self._in_use = in_use
         self._alone = asyncio.Lock()
         self._making: dict[str, asyncio.Task[Path]] = {}
@@ -100,27 +112,27 @@ class ProjectBuilds:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
     async def _tree(self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
-        folder, context = self._root / name, self._context
-        if name not in self._ready or not await context.on_disk((folder / "ready").exists):
+        folder = self._root / name
+        if name not in self._ready or not await on_thread(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
             await fetch()  # while others are built
             async with self._alone:
                 packed = await fetch()  # it may have had to make room meanwhile
-                await context.on_disk(self._clear, folder)
+                await on_thread(self._disk, self._clear, folder)
                 try:
-                    await context.on_disk(packed_tree.unpack, packed, folder / "tree")
+                    await on_thread(self._disk, packed_tree.unpack, packed, folder / "tree")
                     await self._build(folder, version)
-                    self._ready[name] = await context.on_disk(_finish, folder, version)
+                    self._ready[name] = await on_thread(self._disk, _finish, folder, version)
                 except (BuildFailed, BadTree, OSError):
-                    await context.on_disk(remove_tree, folder / "tree")  # its log stays until the next time
+                    await on_thread(self._disk, remove_tree, folder / "tree")  # its log stays until the next time
                     raise
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
-        await context.on_disk(os.utime, folder / "ready")
+        await on_thread(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
     async def _build(self, folder: Path, version: ProjectVersion) -> None:
         """Run the build to its end, or end it with this task. Raises BuildFailed and OSError."""
-        place, context, clock = folder / "build", self._context, self._context.clock
+        place, clock = folder / "build", self._clock
         bare = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
         order = ShimOrder(
             # Not in the tree: the project may have packages that are called like those of the node.
@@ -130,45 +142,45 @@ class ProjectBuilds:
             nice=19,
             grace_s=5.0,
         )
-        await context.on_disk(place.mkdir, mode=0o700)
+        await on_thread(self._disk, place.mkdir, mode=0o700)
         until_s, why = clock.boot_s() + BUILD_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
-        process = await context.on_disk(shim_client.start, place, order, lease_ends_s, context.boot_id)
-        ended = asyncio.ensure_future(shim_client.wait_for_end(process, context.boot_id))
+        process = await on_thread(self._disk, shim_client.start, place, order, lease_ends_s, self._boot_id)
+        ended = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
-            while not ended.done() and not (why := await context.on_disk(self._why_not, until_s)):
-                await context.on_disk(shim_client.renew, place, clock.boot_s() + LEASE_S)
+            while not ended.done() and not (why := await on_thread(self._disk, self._why_not, until_s)):
+                await on_thread(self._disk, shim_client.renew, place, clock.boot_s() + LEASE_S)
                 await asyncio.wait([ended], timeout=RENEW_S)
         finally:
             if not ended.done():
                 ended.cancel()
-                await context.on_disk(process_control.end, process, place, context.boot_id)
-        found = await context.on_disk(shim_client.exit_record, place)
+                await on_thread(self._disk, process_control.end, process, place, self._boot_id)
+        found = await on_thread(self._disk, shim_client.exit_record, place)
         if why:
             raise BuildFailed(f"its build was ended, {why}; {place}/stdout.log has its output")
         if found is None or found.code or found.signal:
-            said = await context.on_disk((place / "stderr.log").read_text, "utf-8", "replace")
+            said = await on_thread(self._disk, (place / "stderr.log").read_text, "utf-8", "replace")
             raise BuildFailed(said.strip() or "its build was killed")
 
     def _why_not(self, until_s: float) -> str:
         """Why a build must not go on; blocks."""
-        if self._context.clock.boot_s() >= until_s:
+        if self._clock.boot_s() >= until_s:
             return f"since it took more than {BUILD_S / 60:.0f} min"
         usage = shutil.disk_usage(self._root)
-        return self._context.options.disk_floor.shortage(usage.free, usage.total)
+        return self._disk_floor.shortage(usage.free, usage.total)
 
     def _clear(self, folder: Path) -> None:
         """End and delete what is left of a build that did not end well; blocks."""
         place = folder / "build"
-        if found := process_control.find_shim(place, self._context.boot_id):
-            process_control.end(found, place, self._context.boot_id)
+        if found := process_control.find_shim(place, self._boot_id):
+            process_control.end(found, place, self._boot_id)
         if place.exists():
-            process_control.end_leftovers(place, self._context.boot_id)
+            process_control.end_leftovers(place, self._boot_id)
         remove_tree(folder)
 
     async def delete_unused(self, unused_s: float = 0.0) -> int:
         """Delete versions that no job here uses, and that none has used for so long; returns how many."""
-        gone, in_use, before_s = [], self._in_use(), self._context.clock.wall_ms() / 1000 - unused_s
+        gone, in_use, before_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
         for path in [*self._root.iterdir()] if self._root.exists() else []:
             known = self._ready.get(path.name)
             if path.name in self._making or (known is not None and known.digest in in_use):
@@ -179,7 +191,7 @@ class ProjectBuilds:
                     gone.append(path if path.suffix == GONE else path.rename(path.with_suffix(GONE)))
                     self._ready.pop(path.name, None)
         for path in gone:
-            await self._context.on_disk(self._clear, path)
+            await on_thread(self._disk, self._clear, path)
         return len(gone)
 
     async def close(self) -> None:

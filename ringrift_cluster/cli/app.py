@@ -139,6 +139,12 @@ def _completion(ctx: click.Context, param: click.Parameter, wanted: bool) -> Non
         ctx.exit()
 
 
+def _complete_names(kinds: str, params: dict[str, Any], prefix: str) -> list[Any]:
+    from ringrift_cluster.cli.core import completion
+
+    return completion.names(kinds, params, prefix)
+
+
 def application() -> Application:
     """The application, with no command loaded yet."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
@@ -147,7 +153,9 @@ def application() -> Application:
         flag(["--install-completion"], callback=_completion, help="Let Tab complete commands and names here."),
         flag(["--show-completion"], callback=_completion, help="Show what that installs."),
     ]
-    return Application("ringrift-node", params=options, help=HELP, epilog=EXIT_CODES)
+    return Application(
+        "ringrift-node", params=options, help=HELP, epilog=EXIT_CODES, context_settings={"obj": _complete_names}
+    )
 
 
 def __getattr__(name: str) -> Any:

@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from ringrift_cluster.client.operations import Operations
+from ringrift_cluster.client.operations.operation import Asynchronous, Blocking
 from ringrift_cluster.client.session import Answer, Emit, Flow, Next, Open, Send, Session, Step, StreamFlow, Wait
 from ringrift_cluster.client.sockets import BrokenSocket, Sockets
 
@@ -69,7 +70,7 @@ def _stream_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
     return update_wrapper(call, flow)
 
 
-class Client(Operations):
+class Client(Operations, Blocking):
     """A cluster, blocking.
 
         with Client("a:8770,b:8770,c:8770") as cluster:
@@ -180,7 +181,7 @@ class Client(Operations):
                 response.close()
 
 
-class AsyncClient(Operations):
+class AsyncClient(Operations, Asynchronous):
     """The same cluster, awaiting: every method of Client, to be awaited or iterated with `async for`."""
 
     def __init__(

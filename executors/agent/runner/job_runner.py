@@ -33,9 +33,9 @@ from executors.agent.runner.steps.players import prepare_players
 from executors.agent.runner.steps.program import make_folder, require_template, start_program
 from executors.agent.runner.steps.progress import ProgressReports
 from executors.agent.runner.steps.project import prepare_project
-from executors.agent.runner.steps.restarts import LocalRestarts, confirm_restart, restart, wait_for_restart
+from executors.agent.runner.steps.restarts import confirm_restart, restart, wait_for_restart
 from executors.agent.runner.steps.results import collect, judge, publish, refuse_repeated_games
-from executors.agent.runner.steps.step import End, NotStarted, Prepared
+from executors.agent.runner.steps.step import End, JobContext, LocalRestarts, NotStarted, Prepared
 from executors.agent.state_db import JobRecord
 from executors.backoff import Backoff
 from executors.jobs.job_dir import Checkpoint, JobDir
@@ -61,7 +61,7 @@ _decode_assignment = msgspec.msgpack.Decoder(Assignment).decode
 _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 
 #: before a program starts, in this order; each may raise Cancelled, NotStarted and OSError
-BEFORE: tuple[Callable[[JobRunner, Prepared], Awaitable[None]], ...] = (
+BEFORE: tuple[Callable[[JobContext, Prepared], Awaitable[None]], ...] = (
     require_template,
     fetch_inputs,
     prepare_project,
@@ -71,7 +71,7 @@ BEFORE: tuple[Callable[[JobRunner, Prepared], Awaitable[None]], ...] = (
     make_folder,
 )
 #: after it has ended, in this order
-AFTER: tuple[Callable[[JobRunner, End], Awaitable[None]], ...] = (
+AFTER: tuple[Callable[[JobContext, End], Awaitable[None]], ...] = (
     collect,
     keep_losses,
     judge,

@@ -24,7 +24,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 class Argument:
     """What a signature cannot say of a positional parameter.
 
-    `names` are the kinds of things whose names Tab offers, as `completion.KINDS` has them; `more` is for click.
+    `names` are the kinds of things whose names Tab offers, as in `resource_names.KINDS`; `more` is for click.
     """
 
     made: Callable[..., click.Parameter] = click.Argument
@@ -48,9 +48,8 @@ class Argument:
 
 
 def _complete(names: str, context: click.Context, param: click.Parameter, begin: str) -> list[Any]:
-    from ringrift_cluster.cli.core import completion
-
-    return list(completion.names(names, context.params, begin))
+    """Complete a resource name with the function that the application stores in the context."""
+    return list(context.obj(names, context.params, begin))
 
 
 class Option(Argument):

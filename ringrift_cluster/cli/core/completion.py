@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr
 from dataclasses import fields
 from io import StringIO
@@ -23,49 +22,17 @@ from click.shell_completion import (
 )
 
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
-from ringrift_cluster.client import Client, ClientError
-from ringrift_cluster.protocol.branches import BranchFilter
-from ringrift_cluster.protocol.models import ModelFilter
-from ringrift_cluster.protocol.work import WorkFilter
+from ringrift_cluster.cli.core.resource_names import KINDS
+from ringrift_cluster.client import ClientError
 
 NAME = "ringrift-node"
 #: the variable in which click expects what a shell wants
 VARIABLE = "_RINGRIFT_NODE_COMPLETE"
 #: who presses Tab waits no longer
 PATIENCE_S = 1.0
-#: of more items only the newest are offered
-MOST = 200
 SHELLS = ("bash", "zsh", "fish")
 #: The script needs `compdef`. It is sourced, because through `fpath` it registers itself again and loses a Tab press.
 ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
-
-
-def _models(client: Client, config: str) -> Iterable[CompletionItem[str]]:
-    """The generations of a config, or the first digits of all models."""
-    for row in client.models(ModelFilter(config=config, limit=MOST)).models:
-        yield CompletionItem(f"g{row.generation}" if config else row.digest[:12], help=row.status)
-
-
-#: what there is of each kind
-KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] = {
-    "node": lambda client, _: (row.peer for row in client.peers().peers),
-    "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MOST)).items),
-    "config": lambda client, _: client.elo().configs,
-    "model": _models,
-    "setting": lambda client, _: (row.name for row in client.settings().settings),
-    "template": lambda client, _: (
-        name.removeprefix("template/")
-        for row in client.settings().settings
-        if (name := row.name).startswith("template/")
-    ),
-    "branch": lambda client, config: (row.name for row in client.branches(BranchFilter(config=config)).branches),
-    "project": lambda client, _: (row.name for row in client.projects().projects),
-    "version": lambda client, _: (
-        CompletionItem(row.version.digest[:12], help=row.version.commit[:10])
-        for project in client.projects().projects
-        for row in project.versions
-    ),
-}
 
 
 def names(kinds: str, given: dict[str, Any], begin: str) -> list[CompletionItem[str]]:

@@ -292,10 +292,10 @@ class CliCall:
 
 def nearest_names(client: Client, name: str, *kinds: str) -> str:
     """The end of a sentence about an unknown node or item: those with similar names, or the commands that list them."""
-    from ringrift_cluster.cli.core import completion
+    from ringrift_cluster.cli.core import resource_names
 
     try:
-        known = [str(one) for kind in kinds for one in completion.KINDS[kind](client, "")]
+        known = [str(one) for kind in kinds for one in resource_names.KINDS[kind](client, "")]
     except ClientError:
         known = []
     return nearest(name, known) or f"; see {' and '.join(f'`ringrift-node {LISTS[kind]}`' for kind in kinds)}"

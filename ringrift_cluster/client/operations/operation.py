@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from types import MethodType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
 import msgspec
 from msgspec import Struct
@@ -13,9 +13,6 @@ from ringrift_cluster.client.errors import Invalid
 from ringrift_cluster.client.session import Flow, Session, StreamFlow
 from ringrift_cluster.protocol.problems import ProblemDocument
 from statemachine.errors import UNDECODABLE
-
-if TYPE_CHECKING:
-    from ringrift_cluster.client.client import AsyncClient, Client
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -27,6 +24,14 @@ MAX_LINE_BYTES = 1 << 20
 PAUSE_S = 0.2
 
 
+class Blocking:
+    """Marks a client whose operations return their results, for the overloads below."""
+
+
+class Asynchronous:
+    """Marks a client whose operations must be awaited, for the overloads below."""
+
+
 class operation(Generic[P, T]):  # noqa: N801 - a decorator
     """A method that Client and AsyncClient share: the first returns its result, the second has it awaited."""
 
@@ -36,9 +41,9 @@ class operation(Generic[P, T]):  # noqa: N801 - a decorator
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: Client, owner: type) -> Callable[P, T]: ...
+    def __get__(self, client: Blocking, owner: type) -> Callable[P, T]: ...
     @overload
-    def __get__(self, client: AsyncClient, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
+    def __get__(self, client: Asynchronous, owner: type) -> Callable[P, Coroutine[Any, Any, T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         method = owner.method(self._flow)
         return method if client is None else MethodType(method, client)
@@ -53,9 +58,9 @@ class stream_operation(Generic[P, T]):  # noqa: N801 - a decorator
     @overload
     def __get__(self, client: None, owner: type) -> Callable[..., Any]: ...
     @overload
-    def __get__(self, client: Client, owner: type) -> Callable[P, Iterator[T]]: ...
+    def __get__(self, client: Blocking, owner: type) -> Callable[P, Iterator[T]]: ...
     @overload
-    def __get__(self, client: AsyncClient, owner: type) -> Callable[P, AsyncIterator[T]]: ...
+    def __get__(self, client: Asynchronous, owner: type) -> Callable[P, AsyncIterator[T]]: ...
     def __get__(self, client: Any, owner: Any) -> Any:
         method = owner.stream_method(self._flow)
         return method if client is None else MethodType(method, client)

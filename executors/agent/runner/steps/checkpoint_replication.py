@@ -11,18 +11,15 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from executors.agent.runner.steps.checkpoints import register, report_not_saved
+from executors.agent.runner.steps.step import JobContext
 from executors.jobs.checkpoint_archive import BadCheckpoint
 from executors.jobs.checkpoint_snapshot import SNAPSHOT
 from executors.storage.upload import Uploader, UploadFailed
 from statemachine.artifacts.replication import Copy
 from statemachine.replica import ReplicaError
 from statemachine.work import checkpoints
-
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +31,7 @@ REPORT_AFTER = 3
 
 
 @contextlib.asynccontextmanager
-async def replicating_checkpoints(runner: JobRunner) -> AsyncIterator[None]:
+async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
     """Replicate the job's checkpoints until the block ends."""
     task = asyncio.create_task(CheckpointReplicator(runner).run(), name=f"checkpoints of {runner.job.job}")
     task.add_done_callback(partial(_log_fault, runner.job.job))
@@ -54,7 +51,7 @@ def _log_fault(job: str, task: asyncio.Task[None]) -> None:
 class CheckpointReplicator:
     """The checkpoints of one start of a program. Belongs to the agent's event loop."""
 
-    def __init__(self, runner: JobRunner) -> None:
+    def __init__(self, runner: JobContext) -> None:
         self._runner = runner
         self._context = runner.context
         #: of the last registered snapshot. After a restart of the agent the same files give the same digest again.

@@ -5,13 +5,12 @@ from __future__ import annotations
 import contextlib
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from executors.agent.runner.steps.inputs import fetch
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End, Prepared
+from executors.agent.runner.steps.step import End, JobContext, Prepared
 from executors.jobs.checkpoint_archive import BadCheckpoint, truncated_file
 from executors.storage.fetch import FetchFailed
 from statemachine import queries
@@ -23,16 +22,13 @@ from statemachine.state import State
 from statemachine.work import checkpoints
 from statemachine.work.checkpoints import REPLICATION_LEVEL
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
-
 log = logging.getLogger(__name__)
 
 #: characters of a problem that are reported to the cluster
 MAX_PROBLEM = 512
 
 
-async def restore_checkpoint(runner: JobRunner, start: Prepared) -> None:
+async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
     """Restore the newest checkpoint that can be fetched and unpacked. Without one, keep the local directory."""
     newest, restored, errors = runner.assignment.checkpoint, None, []
     # What a failed program left in the checkpoint directory is newer than the copy it began with.
@@ -54,7 +50,7 @@ async def restore_checkpoint(runner: JobRunner, start: Prepared) -> None:
         await runner.orders.interruptible(report_problem(runner, text, lost=True))
 
 
-async def _candidates(runner: JobRunner, newest: ResolvedInput) -> list[ResolvedInput]:
+async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
     """List the item's checkpoints with their holders, newest first."""
     with contextlib.suppress(ReplicaError):
         return await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)) or [newest]
@@ -66,7 +62,7 @@ def _resolve_kept(state: State, work_id: str) -> list[ResolvedInput]:
     return [queries.resolve(state, row.name, row.digest) for row in checkpoints.kept(state, work)] if work else []
 
 
-async def _restore(runner: JobRunner, saved: ResolvedInput) -> None:
+async def _restore(runner: JobContext, saved: ResolvedInput) -> None:
     """Make the checkpoint directory continue from a checkpoint. Raises FetchFailed, BadCheckpoint and OSError."""
     if not await runner.context.on_disk(runner.checkpoint.goes_on_from, saved.digest):
         runner.report_starting()
@@ -74,12 +70,12 @@ async def _restore(runner: JobRunner, saved: ResolvedInput) -> None:
         await runner.context.on_disk(runner.checkpoint.unpack, packed, saved.digest)
 
 
-async def save_after_failure(runner: JobRunner, end: End) -> None:
+async def save_after_failure(runner: JobContext, end: End) -> None:
     if end.failure is not None:
         await save_checkpoint(runner)
 
 
-async def save_checkpoint(runner: JobRunner) -> None:
+async def save_checkpoint(runner: JobContext) -> None:
     """Store and register what the program left in its checkpoint directory, for the next job of the item."""
     context, checkpoint = runner.context, runner.checkpoint
     try:
@@ -99,7 +95,7 @@ async def save_checkpoint(runner: JobRunner) -> None:
         context.saved()
 
 
-async def _refuse_truncated(runner: JobRunner) -> None:
+async def _refuse_truncated(runner: JobContext) -> None:
     """Raise BadCheckpoint if the program was killed while saving and the item has an earlier checkpoint."""
     truncated = await runner.context.on_disk(truncated_file, runner.checkpoint.path)
     if truncated is None:
@@ -109,7 +105,7 @@ async def _refuse_truncated(runner: JobRunner) -> None:
             raise BadCheckpoint(f"{truncated.name} is truncated; the next attempt uses the previous checkpoint")
 
 
-async def register(runner: JobRunner, digest: str, size_bytes: int) -> bool:
+async def register(runner: JobContext, digest: str, size_bytes: int) -> bool:
     """Register a packed checkpoint under the job's fencing token; false when the cluster refuses it."""
     with runner.context.blobs.pinned([digest]):  # the cluster may not answer for long
         accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
@@ -118,13 +114,13 @@ async def register(runner: JobRunner, digest: str, size_bytes: int) -> bool:
     return accepted
 
 
-async def report_not_saved(runner: JobRunner, error: str) -> None:
+async def report_not_saved(runner: JobContext, error: str) -> None:
     """Log why a checkpoint was not saved or uploaded, and report it to the cluster."""
     log.warning("event=checkpoint_not_saved job=%s error=%s", runner.job.job, error)
     await report_problem(runner, f"the checkpoint was not saved: {error}", lost=False)
 
 
-async def report_problem(runner: JobRunner, text: str, *, lost: bool) -> None:
+async def report_problem(runner: JobContext, text: str, *, lost: bool) -> None:
     """Make a problem visible as an event, if the cluster's feature level has the command."""
     if runner.context.feature_level >= REPLICATION_LEVEL:
         # File names need not be UTF-8.

@@ -5,18 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from executors.agent.runner.steps.step import NotStarted, Prepared
+from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared
 from executors.storage.fetch import FetchFailed
 from statemachine.queries import ResolvedInput
 from statemachine.replica import ReplicaError
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
-
-async def fetch_inputs(runner: JobRunner, start: Prepared) -> None:
+async def fetch_inputs(runner: JobContext, start: Prepared) -> None:
     inputs, context = runner.assignment.inputs, runner.context
 
     def stored() -> dict[str, Path]:
@@ -35,7 +31,7 @@ async def fetch_inputs(runner: JobRunner, start: Prepared) -> None:
         start.files |= {item.name: path for item, path in zip(missing, paths, strict=True)}
 
 
-async def fetch(runner: JobRunner, item: ResolvedInput) -> Path:
+async def fetch(runner: JobContext, item: ResolvedInput) -> Path:
     """The path of a file that the job needs. Raises FetchFailed and OSError."""
 
     async def holders() -> ResolvedInput:

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING
 
-from executors.agent.runner.steps.step import End
-
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
+from executors.agent.runner.steps.step import End, JobContext
 
 log = logging.getLogger(__name__)
 
 
-async def keep_losses(runner: JobRunner, end: End | None = None) -> None:
+async def keep_losses(runner: JobContext, end: End | None = None) -> None:
     """Keep what a training has reported since the last look; nothing depends on it."""
     context, losses = runner.context, runner.losses
     if losses is None:

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 from msgspec.structs import replace
 
 from executors.agent.interactive.play import BUILT_IN
 from executors.agent.interactive.stage_programs import NoProgram, NotFetched, StageProgram, bring, find, with_version
-from executors.agent.runner.steps.step import NotStarted, Prepared, hand_back
+from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
 from executors.agent.version_match import Side
 from executors.engines import version_players
 from statemachine.models.registry import model_of
 from statemachine.replica import ReplicaError
 from statemachine.state import State
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
-
-async def prepare_players(runner: JobRunner, start: Prepared) -> None:
+async def prepare_players(runner: JobContext, start: Prepared) -> None:
     spec, context = runner.assignment.work.spec, runner.context
     if spec.template != version_players.TEMPLATE or start.template is None:
         return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 import msgspec
 from msgspec.structs import replace
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from executors.agent.node_programs import TOLD_LEVEL
 from executors.agent.reconcile import Phase
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import NotStarted, Prepared, hand_back
+from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
 from executors.agent.state_db import StateDbError
 from executors.jobs import secrets_file, templates
 from executors.jobs.job_dir import BadInputName
@@ -23,22 +23,19 @@ from statemachine.feature_levels import without_later_defaults
 from statemachine.queries import Assignment
 from statemachine.settings.templates import Template
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
-
 log = logging.getLogger(__name__)
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def require_template(runner: JobRunner, start: Prepared) -> None:
+async def require_template(runner: JobContext, start: Prepared) -> None:
     if runner.assignment.template is None:
         name = runner.assignment.work.spec.template
         raise NotStarted("user", f"the setting template/{name} does not exist; set it and retry the item")
     start.template = runner.assignment.template
 
 
-async def make_folder(runner: JobRunner, start: Prepared) -> None:
+async def make_folder(runner: JobContext, start: Prepared) -> None:
     """Make the job directory with what the program reads, and the order for its shim."""
     context, driver, saved = runner.context, runner.context.driver, runner.assignment.checkpoint
     template = start.template
@@ -55,14 +52,14 @@ async def make_folder(runner: JobRunner, start: Prepared) -> None:
         raise NotStarted("infrastructure", f"its folder could not be made: {error}") from error
 
 
-def _lacks(runner: JobRunner, error: NotInstalled) -> NoReturn:
+def _lacks(runner: JobContext, error: NotInstalled) -> NoReturn:
     """The machine lacks what the template names. Raises Cancelled and NotStarted."""
     if runner.context.feature_level < TOLD_LEVEL:
         raise NotStarted("user", str(error)) from error
     hand_back(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
-def _write_order(runner: JobRunner, template: Template, start: Prepared) -> ShimOrder:
+def _write_order(runner: JobContext, template: Template, start: Prepared) -> ShimOrder:
     """Write what the program reads about its item, and fill in its template; blocks."""
     context, assignment = runner.context, runner.assignment
     program = context.driver.program_context(runner.folder)
@@ -77,7 +74,7 @@ def _write_order(runner: JobRunner, template: Template, start: Prepared) -> Shim
     )
 
 
-async def start_program(runner: JobRunner, start: Prepared) -> None:
+async def start_program(runner: JobContext, start: Prepared) -> None:
     """Start the shim with the program, on record before and after. Raises NotStarted."""
     context, driver, path = runner.context, runner.context.driver, runner.folder.path
     assert start.order is not None  # `make_folder`

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from executors.agent.runner.steps.inputs import fetch
-from executors.agent.runner.steps.step import NotStarted, Prepared, hand_back
+from executors.agent.runner.steps.step import JobContext, NotStarted, Prepared, hand_back
 from executors.jobs.project_build import BuildFailed, in_tree
 from executors.storage.fetch import FetchFailed
 from executors.storage.packed_tree import BadTree
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
-
-async def prepare_project(runner: JobRunner, start: Prepared) -> None:
+async def prepare_project(runner: JobContext, start: Prepared) -> None:
     template, version, packed = runner.assignment.template, runner.assignment.version, runner.assignment.packed
     if template is None or not template.project:
         return

@@ -8,28 +8,22 @@ state database; a restart that only the cluster knows is announced again under t
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import random
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 import msgspec
 
 from executors.agent.reconcile import Phase
 from executors.agent.runner.restart_policy import FailedProgram, NoRestart, ended_by_itself, restart_delay_s
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End, Prepared
+from executors.agent.runner.steps.step import End, JobContext, LocalRestarts, Prepared
 from executors.agent.state_db import StateDbError
 from executors.process import shim_client
 from executors.results.outcome import Failure
 from statemachine.commands.jobs import ReportJob, RestartJob
 from statemachine.errors import Done, Result
 from statemachine.schema.jobs import Actual, Desired
-
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
 log = logging.getLogger(__name__)
 
@@ -39,26 +33,7 @@ MAX_RESTART_ERROR_CHARS = 1000
 _encode = msgspec.msgpack.Encoder().encode
 
 
-@dataclass
-class LocalRestarts:
-    """How often one program was started again, and why."""
-
-    #: a start that is waited for included
-    count: int = 0
-    #: the failure before the last restart
-    failure: Failure | None = None
-    #: when the program starts again; 0 when that is not waited for
-    due_s: float = 0.0
-    #: set when it may
-    permitted: asyncio.Event = field(default_factory=asyncio.Event)
-
-    @property
-    def begun(self) -> int:
-        """Restarts that were not only waited for."""
-        return self.count - bool(self.due_s)
-
-
-async def restart(runner: JobRunner, end: End) -> None:
+async def restart(runner: JobContext, end: End) -> None:
     """Have the failed program start again on this node, if its template and the cluster agree."""
     template = runner.assignment.template
     policy = template.restart if template else None
@@ -96,7 +71,7 @@ async def restart(runner: JobRunner, end: End) -> None:
     context.wake()
 
 
-async def _announce(runner: JobRunner, failure: Failure, due_s: float) -> None:
+async def _announce(runner: JobContext, failure: Failure, due_s: float) -> None:
     """Raises NoRestart when the cluster does not agree, and StateDbError."""
     count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "it failed without a word"
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.context.clock.wall_ms())
@@ -106,7 +81,7 @@ async def _announce(runner: JobRunner, failure: Failure, due_s: float) -> None:
     runner.restarts = LocalRestarts(count, failure, due_s)
 
 
-async def wait_for_restart(runner: JobRunner) -> None:
+async def wait_for_restart(runner: JobContext) -> None:
     """Return when the program may start again, or when the job was taken away or handed back."""
     if not runner.orders.cancel_reason:
         with contextlib.suppress(Cancelled):
@@ -114,7 +89,7 @@ async def wait_for_restart(runner: JobRunner) -> None:
     runner.phase = Phase.PREPARING
 
 
-async def confirm_restart(runner: JobRunner, start: Prepared) -> None:
+async def confirm_restart(runner: JobContext, start: Prepared) -> None:
     """Ask whether a program that ran before may start again, and give it a directory of its own."""
     if runner.restarts.failure is None:
         return
@@ -126,7 +101,7 @@ async def confirm_restart(runner: JobRunner, start: Prepared) -> None:
     await runner.context.driver.clear(used)
 
 
-async def _restart_obstacle(runner: JobRunner) -> str:
+async def _restart_obstacle(runner: JobContext) -> str:
     """Why the program must not start again, by the committed state; empty when it may.
 
     A job that was given to another node during the wait would otherwise run here until this node hears of it.

@@ -5,11 +5,10 @@ from __future__ import annotations
 import contextlib
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from executors.agent.node_programs import TOLD_LEVEL
 from executors.agent.runner.steps.orders import Cancelled
-from executors.agent.runner.steps.step import End
+from executors.agent.runner.steps.step import End, JobContext
 from executors.game_records import duplicates, importer
 from executors.jobs.job_dir import JobDir
 from executors.results import collect as job_results
@@ -22,11 +21,8 @@ from statemachine.schema.jobs import Job
 from statemachine.settings.projects import COMMIT
 from statemachine.types import Output
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
 
-
-async def collect(runner: JobRunner, end: End) -> None:
+async def collect(runner: JobContext, end: End) -> None:
     """Bring what the program left into the job directory, unless it is another node's job now."""
     template, driver, path = runner.assignment.template, runner.context.driver, runner.folder.path
     if not runner.orders.disowned and template is not None:
@@ -42,7 +38,7 @@ async def collect(runner: JobRunner, end: End) -> None:
         end.failure, end.over = None, True
 
 
-async def judge(runner: JobRunner, end: End) -> None:
+async def judge(runner: JobContext, end: End) -> None:
     if end.collected:
         verdict = await runner.context.on_disk(verdict_on, runner)
         if isinstance(verdict, Failure):
@@ -51,7 +47,7 @@ async def judge(runner: JobRunner, end: End) -> None:
             end.success = verdict
 
 
-def verdict_on(runner: JobRunner) -> Success | Failure:
+def verdict_on(runner: JobContext) -> Success | Failure:
     """How the program ended, by its exit, its result and the requirements of its template; blocks."""
     template, context = runner.assignment.template, runner.context
     assert template is not None  # nothing starts without one
@@ -60,7 +56,7 @@ def verdict_on(runner: JobRunner) -> Success | Failure:
     return job_results.judge_job(runner.folder, work, template, runner.orders.stop_cause, ask, notice=notice)
 
 
-async def refuse_repeated_games(runner: JobRunner, end: End) -> None:
+async def refuse_repeated_games(runner: JobContext, end: End) -> None:
     """Games that another item had already are no success."""
     moves, work = end.success.metrics.get(duplicates.MOVES) if end.success else None, runner.assignment.work
     if end.success is None or not moves:
@@ -70,7 +66,7 @@ async def refuse_repeated_games(runner: JobRunner, end: End) -> None:
             end.failed(Failure("no_output", copied, end.success.exit_code))
 
 
-async def publish(runner: JobRunner, end: End) -> None:
+async def publish(runner: JobContext, end: End) -> None:
     if end.success is not None:
         context, commit = runner.context, runner.folder.commit
         if commit and not runner.job.version and context.feature_level >= TOLD_LEVEL:

@@ -1,20 +1,76 @@
-"""What the steps before and after a program hand on to the next ones."""
+"""The interface of a step: the job that it works on, and the results that it passes to the next steps."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn, Protocol
 
-from executors.agent.runner.steps.orders import Cancelled
+from executors.agent.context import AgentContext
+from executors.agent.reconcile import Phase
+from executors.agent.runner.steps.orders import Cancelled, Orders
+from executors.jobs.job_dir import Checkpoint, JobDir
+from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ShimOrder
 from executors.results.outcome import Failure, Success
+from executors.tracking.recorder import LossRecorder
+from statemachine.commands import Command
 from statemachine.commands.jobs import CompleteJob
+from statemachine.errors import Result
+from statemachine.queries import Assignment
+from statemachine.schema.jobs import Job
 from statemachine.settings.templates import Template
 
-if TYPE_CHECKING:
-    from executors.agent.runner.job_runner import JobRunner
+
+@dataclass
+class LocalRestarts:
+    """How often one program was started again, and why."""
+
+    #: a start that is waited for included
+    count: int = 0
+    #: the failure before the last restart
+    failure: Failure | None = None
+    #: when the program starts again; 0 when that is not waited for
+    due_s: float = 0.0
+    #: set when it may
+    permitted: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def begun(self) -> int:
+        """Restarts that were not only waited for."""
+        return self.count - bool(self.due_s)
+
+
+class JobContext(Protocol):
+    """The part of a job's runner that its steps use. `JobRunner` implements and documents it."""
+
+    context: AgentContext
+    assignment: Assignment
+    job: Job
+    checkpoint: Checkpoint
+    folder: JobDir
+    losses: LossRecorder | None
+    orders: Orders
+    phase: Phase
+    process: ProcessIdentity | None
+    restarts: LocalRestarts
+    started_at_s: float
+
+    @property
+    def key(self) -> tuple[str, int]: ...
+    @property
+    def grace_s(self) -> float: ...
+    @property
+    def lease_ends_s(self) -> float: ...
+
+    def use_job_dir(self) -> None: ...
+    def stop(self, cause: str) -> None: ...
+    def kill(self) -> None: ...
+    def release(self, reason: str) -> None: ...
+    def report_starting(self) -> None: ...
+    async def report(self, command: Command) -> Result | None: ...
 
 
 class NotStarted(Exception):  # noqa: N818
@@ -25,7 +81,7 @@ class NotStarted(Exception):  # noqa: N818
         self.failure = Failure(error_class, error)
 
 
-def hand_back(runner: JobRunner, name: str, why: str, paths: Sequence[str] = (), *, lasting: bool = False) -> NoReturn:
+def hand_back(runner: JobContext, name: str, why: str, paths: Sequence[str] = (), *, lasting: bool = False) -> NoReturn:
     """End a job that cannot run on this machine: its item goes to another one. Raises Cancelled.
 
     `name` is its template or the version of its project, of which this node gets no more jobs for now.
