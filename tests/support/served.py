@@ -16,6 +16,8 @@ import uvicorn
 def served(app: Any) -> Iterator[str]:
     """Serve `app` on loopback until the block ends; yields "http://127.0.0.1:PORT"."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
+        # asyncio leaves Nagle's algorithm on for such a socket, which delays each response by 40 ms.
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         config = uvicorn.Config(app, log_config=None, lifespan="off", timeout_graceful_shutdown=1)
         server = uvicorn.Server(config)
