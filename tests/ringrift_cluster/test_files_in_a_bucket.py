@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -16,6 +17,7 @@ from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
 from statemachine.replica import on_behalf
 from tests.executors.memory import eventually
+from tests.ringrift_cluster.mentions import naming
 from tests.support import s3
 from tests.support.stores import Behind, Node, Site, looked_after, site
 
@@ -99,7 +101,7 @@ def test_other_bytes_in_the_bucket_are_found_doubted_and_put_right(run: Callable
         wrong.write_bytes(b"the wrong ones")
         await store.put(digest, wrong)
         made.cluster.must(AddHolder(digest, store.name))
-        with pytest.raises(object_store.BlobError, match="has other bytes"):
+        with pytest.raises(object_store.BlobError, match=hashlib.sha256(wrong.read_bytes()).hexdigest()[:12]):
             await gate.transfers.fetch_once(digest, 14, (), made.store_nodes(digest))
         async with looked_after(gate):
             await eventually(lambda: store.name in made.row(digest).doubted)
@@ -146,7 +148,7 @@ def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_da
         nonlocal tries
         tries += 1
         if tries <= failures:
-            raise object_store.StoreError(f"{store.name}: it took too long")
+            raise object_store.StoreError("injected-failure")
         return await contents(store)
 
     monkeypatch.setattr(S3ObjectStore, "contents", fails)
@@ -162,8 +164,8 @@ def test_a_comparison_that_fails_is_shown_and_comes_back_soon_and_not_after_a_da
         async with looked_after(gate):
             await eventually(lambda: tries >= 3)
             said = gate.storage.status().last_error
-            assert "could not be compared with the log" in said
-            assert "it took too long" in said
+            assert store.name in said
+            assert "injected-failure" in said
             assert store.name in made.row(missing).holders
             failures = 0
             await eventually(lambda: made.row(missing).holders == ("gate",))
@@ -202,7 +204,7 @@ def test_a_file_that_the_bucket_should_have_and_has_not_is_said_so(run: Callable
         made.rules('{"copies": {"default": 0, "model": 0}, "store_audit_ms": 3600000}')
         made.cluster.must(AddHolder(digest, store.name))
         gone(gate)
-        with pytest.raises(object_store.BlobError, match="does not have it"):
+        with pytest.raises(object_store.BlobError, match=naming(store.name)):
             await gate.transfers.fetch_once(digest, 1, (), made.store_nodes(digest))
         async with looked_after(gate):
             await eventually(lambda: made.row(digest).holders == ())

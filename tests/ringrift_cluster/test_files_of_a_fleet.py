@@ -345,7 +345,7 @@ def test_a_full_storage_node_says_so_and_takes_nothing_more(tmp_path: Path) -> N
         await asyncio.to_thread(full.blobs.used_bytes)
         digest = worker.make(b"y" * 1_000)
         async with looked_after(worker, full):
-            await eventually(lambda: "no room" in full.storage.status().last_error)
+            await eventually(lambda: digest in full.storage.status().last_error)
             await eventually(lambda: "507" in worker.storage.status().last_error)
         assert made.row(digest).holders == ("w",)
 
@@ -425,8 +425,9 @@ def test_a_file_is_downloaded_through_a_node_that_lacks_it(tmp_path: Path) -> No
             assert await client.download(digest, target) == len(data)
             assert target.read_bytes() == data
             two.blobs.location(digest).write_bytes(data[::-1])
-            with pytest.raises(Refused, match="other bytes"):
+            with pytest.raises(Refused) as refused:
                 await client.download(digest, tmp_path / "broken.pt")
+            assert refused.value.code == "digest_mismatch"
             with pytest.raises(NotFound):
                 await client.download("ab" * 32, tmp_path / "none.pt")
         assert sorted(file.name for file in tmp_path.glob("*.p*")) == ["best.pt"]

@@ -18,6 +18,7 @@ from ringrift_cluster.cli.core.context import read_text
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.security.secret_text import clean_secret
+from tests.ringrift_cluster.mentions import mentions
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 SECRET = "0123456789abcdef0123"
@@ -93,6 +94,6 @@ def test_a_file_in_a_code_page_is_refused_with_the_place_and_the_fix(
     with pytest.raises((SettingsError, StoreMisconfigured, click.exceptions.Exit)) as refused:
         taken(path)
     said = f"{refused.value} {capsys.readouterr().err}"
-    assert "line 2, column 1 is not in UTF-8; save the file as UTF-8" in said
+    assert mentions(said, 2, 1, "UTF-8")
     assert str(path) in said
     assert SECRET not in said

@@ -16,6 +16,7 @@ from ringrift_cluster.config.members import NODE_ID_FILE
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.node import disk_wait, process
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
+from tests.ringrift_cluster.mentions import mentions
 from tests.support.cluster import eventually, free_ports
 
 BEGUN_ANEW = 99
@@ -57,7 +58,7 @@ def test_a_node_on_a_full_disk_answers_why_until_there_is_room(
     asking.start()
     assert process.serve(config) == BEGUN_ANEW
     asking.join()
-    assert "the disk is full; free space there; the node waits" in reasons[0]
+    assert mentions(reasons[0], config.data_dir, disk_wait.DiskTrouble(errno.ENOSPC, config.data_dir, ""))
     assert reasons[0] in capsys.readouterr().err
 
 
@@ -67,7 +68,7 @@ def test_a_directory_where_no_node_has_run_is_not_waited_for(
 ) -> None:
     refuse(monkeypatch, number)
     assert process.serve(config) == EXIT_SETUP
-    assert "give another --data-dir" in capsys.readouterr().err
+    assert "--data-dir" in capsys.readouterr().err
     (config.data_dir / NODE_ID_FILE).write_text("a\n")
     monkeypatch.setattr(disk_wait, "_is_usable", lambda trouble: True)
     assert process.serve(config) == BEGUN_ANEW
@@ -78,7 +79,7 @@ def test_a_failing_disk_ends_the_node_with_a_sentence(
 ) -> None:
     refuse(monkeypatch, errno.EIO)
     assert process.serve(config) == EXIT_SETUP
-    assert "see `dmesg`" in capsys.readouterr().err
+    assert "dmesg" in capsys.readouterr().err
 
 
 def test_a_disk_is_usable_when_there_is_room_to_work(config: NodeConfig, monkeypatch: pytest.MonkeyPatch) -> None:

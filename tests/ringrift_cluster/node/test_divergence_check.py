@@ -13,6 +13,7 @@ from ringrift_cluster.replication.server import FeedApp
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import PauseCluster
 from statemachine.entries import encode_entry
+from tests.ringrift_cluster.mentions import mentions
 from tests.support.feeding import Network, Voter
 
 PAUSE = encode_command(PauseCluster(paused=True))
@@ -62,7 +63,7 @@ def test_voters_of_one_history_have_nothing_to_say(tmp_path: Path) -> None:
 def test_the_one_voter_with_another_state_stops_and_the_others_go_on(tmp_path: Path) -> None:
     first, second, third = compared(tmp_path, strays=1)
     assert len(first) == 1
-    assert "the state of a at entry 2 is not the one that b and c have" in first[0]
+    assert mentions(first[0], 2, "b", "c", "voters remove")
     assert second == third == []
 
 

@@ -12,6 +12,7 @@ from ringrift_cluster.node.role import LearnerLog
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DiskFailed
 from statemachine.replica import ChangeRefused
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import free_ports
 
 
@@ -32,5 +33,5 @@ async def test_one_that_stopped_by_itself_is_begun_again_or_says_why_not(tmp_pat
     again._thread.call(fail)
     assert await asyncio.to_thread(again._thread.ended.wait, 10)
     DataDir(tmp_path).journal.write_bytes(b"this is no journal")
-    with pytest.raises(ChangeRefused, match=r"f1 cannot begin a log: the journal .* cannot be opened"):
+    with pytest.raises(ChangeRefused, match=naming("f1", DataDir(tmp_path).journal)):
         await beside.start(None)

@@ -8,12 +8,15 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import TracebackType
 from typing import TypeVar
+from unittest.mock import patch
 
+from ringrift_cluster.raft import event_loop
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.replica import NoLeader
+from tests.ringrift_cluster.raft.lockstep import LockstepClock
 from tests.support.cluster import free_ports as free_ports
 
 A = TypeVar("A")
@@ -74,8 +77,7 @@ class Loopback:
     async def of_leader(self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
         """What the leader answers to an order that only a leader takes and that may be repeated.
 
-        A busy machine can hold all voters of this process up for longer than an election timeout, so leadership may
-        move between finding the leader and asking it.
+        Leadership may move between finding the leader and asking it, for example after the leader was removed.
         """
         while True:
             try:
@@ -96,10 +98,13 @@ class Loopback:
         return [r for r in self.running.values() if r is not leader]
 
     async def __aenter__(self) -> Loopback:
+        self._clock_patch = patch.object(event_loop, "Voter", LockstepClock().create_voter)
+        self._clock_patch.start()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._clock_patch.stop()
         for name in list(self.running):
             await self.stop(name)

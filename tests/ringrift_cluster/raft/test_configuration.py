@@ -23,6 +23,7 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.replica import ChangeRefused, Configuration, NoLeader
 from statemachine.types import VoterInfo
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 
 
@@ -117,7 +118,7 @@ class TestTheListInEffect:
             said: list[object] = []
             leader.node.submit([encode_command(command)], 1.0, said.append)
             leader.turn()
-            assert "`ringrift-node voters`" in str(said[0])
+            assert "ringrift-node voters" in str(said[0])
         assert leader.counted == ("a", "b", "c")
 
 
@@ -128,12 +129,13 @@ class TestOneAtATime:
         leader.remove("c")
         assert leader.counted == ("a", "b")
         leader.remove("b")
-        assert "one change at a time: remove c is under way" in leader.refused()
+        assert mentions(leader.refused(), "b", "c")
         last = leader.node.journal.last_index
         leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last - 1))
         assert leader.raft.commit == last
         leader.remove("b")
-        assert "one change at a time" in leader.refused()
+        assert mentions(leader.refused(), "b", "c")
+        assert leader.counted == ("a", "b")
         leader.settle("b")
         assert leader.outcomes == [leader.node.membership.configuration]
 
@@ -145,7 +147,16 @@ class TestOneAtATime:
         leader.wait(0.9)
         assert not outcomes
         leader.wait(0.2)
-        assert "an entry of its own term" in str(outcomes[0])
+        assert isinstance(outcomes.pop(), ChangeRefused)
+        # Both followers answer, but neither has the leader's first entry.
+        for peer in "bc":
+            leader.acknowledge(peer, 1)
+        membership_change.remove(leader.node, "c", "", outcomes.append)
+        assert leader.node.membership.voters == ("a", "b", "c")
+        for _ in range(3):
+            last = leader.node.journal.last_index
+            leader.get("b", AppendReply(leader.raft.term, last + 1, True, last, last))
+        assert leader.node.membership.voters == ("a", "b")
 
     def test_what_remains_must_have_a_majority_that_answers(self, tmp_path):
         leader = Leading(tmp_path)
@@ -158,7 +169,7 @@ class TestOneAtATime:
         leader.get("c", AppendReply(leader.raft.term, last + 1, True, last, last))
         leader.remove("c")
         leader.wait(1.1)
-        assert "no majority answers: b is silent" in leader.refused()
+        assert mentions(leader.refused(), "b")
         assert leader.counted == ("a", "b", "c")
 
     def test_a_voter_that_this_leader_has_not_heard_yet_is_not_counted_on(self, tmp_path):
@@ -167,7 +178,8 @@ class TestOneAtATime:
         assert leader.counted == ("a", "b", "c")
         leader.settle("b")
         leader.wait(1.1)
-        assert "no majority answers: c is silent" in leader.refused()
+        assert mentions(leader.refused(), "c")
+        assert leader.counted == ("a", "b", "c")
 
     def test_a_change_goes_on_once_the_others_have_answered_this_leader(self, tmp_path):
         leader = Leading(tmp_path)
@@ -185,15 +197,13 @@ class TestOneAtATime:
         joins = VoterInfo("d", "d:1", "http://d", "log-of-d")
         membership_change.add(leader.node, joins, "", 2.0, leader.outcomes.append)
         assert (
-            leader.node.membership.judge(Hello(1, "d", "another", "log-of-d", False, [], b"", 0)).reason
+            leader.node.membership.judge(Hello(1, "d", "cluster-of-d", "log-of-d", False, [], b"", 0)).reason
             == "other_cluster"
         )
         for _ in range(30):
             leader.time.now += 0.1
             leader.settle("b")
-        said = leader.refused()
-        assert "d did not catch up in time over its raft address d:1" in said
-        assert "d to another" in said
+        assert mentions(leader.refused(), "d:1", "cluster-of-d")
 
     def test_a_leader_does_not_remove_itself(self, tmp_path):
         leader = Leading(tmp_path)
@@ -209,7 +219,7 @@ class TestOneAtATime:
         membership_change.remove(leader.node, "c", "r1", leader.outcomes.append)
         assert leader.outcomes == [leader.node.membership.configuration] * 3
         leader.remove("c")
-        assert "c is not a voter" in leader.refused()
+        assert mentions(leader.refused(), "c")
 
 
 class TestTheOneThatGoes:
@@ -228,7 +238,7 @@ class TestTheOneThatGoes:
         voter.get("b", AppendEntries(1, 1, 1, 0, [*entries(2, 2, 1), listing(3, 1, "b", "c")]))
         voter.wait(3.0)
         assert not voter.take(PreVote)
-        with pytest.raises(Removed, match=r"a is no longer a voter of the cluster \(b, c are\)"):
+        with pytest.raises(Removed, match=naming("b", "c")):
             voter.get("b", AppendEntries(1, 3, 3, 1, []))
 
     def test_late_acknowledgements_of_it_stop_nobody(self, tmp_path):
@@ -260,10 +270,10 @@ class TestTheOneThatGoes:
         other.get("b", AppendEntries(1, 3, 1, 0, [*entries(2, 2, 1), listing(3, 1, "a", "b")]))
         told = other.node.membership.judge(hello("c", configured=2))
         assert told.reason == "removed"
-        assert "`ringrift-node voters add c`" in told.detail
+        assert "ringrift-node voters add c" in told.detail
         away = Guarded(tmp_path / "c", node_id="c")
         away.node.membership.answered(hello("a", configured=3), told)
-        with pytest.raises(Removed, match="c is not a voter of the cluster"):
+        with pytest.raises(Removed, match=naming("voters add c")):
             away.turn()
 
 

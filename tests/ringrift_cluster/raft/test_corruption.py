@@ -6,7 +6,6 @@ a sentence that names the file, or the voter holds exactly what the sound one ho
 
 from __future__ import annotations
 
-import re
 import shutil
 import sqlite3
 from collections.abc import Callable
@@ -16,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from ringrift_cluster.raft.data_dir import DataDir
-from ringrift_cluster.raft.errors import RaftError
+from ringrift_cluster.raft.errors import JournalDamaged, MembersContradict, RaftError
 from ringrift_cluster.raft.log import REGULAR
 from ringrift_cluster.raft.log_store import Mark, SqliteStore, encode_mark, mark_path
 from ringrift_cluster.raft.messages import AppendEntries, LogEntry
@@ -26,6 +25,7 @@ from ringrift_cluster.raft.verify import verify
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded
 
 LIMITS = RaftLimits(snapshot_entries=10, tail_entries=4)
@@ -102,7 +102,10 @@ class Samples:
 
 @pytest.fixture(scope="module")
 def samples(tmp_path_factory: pytest.TempPathFactory) -> Samples:
-    root = tmp_path_factory.mktemp("samples")
+    return make_samples(tmp_path_factory.mktemp("samples"))
+
+
+def make_samples(root: Path) -> Samples:
     _, store = live(root / "stopped", "a", root / "old")
     shutil.copytree(root / "stopped", root / "killed")
     store.close()
@@ -228,17 +231,18 @@ def mark_of_another_log(root: Path, _: Samples) -> None:
     mark_path(journal_of(root)).write_bytes(encode_mark(Mark("f" * 32, 1)))
 
 
-SAME = ""
-JOURNAL = r"the journal \S+/journal\.db "
-BEHIND = JOURNAL + r"lacks the last \d+ of \d+ batches that were on disk"
-SNAPSHOT = r"the snapshot \S+/snapshots/\d+-1\.snap "
+SAME = ()
+JOURNAL = ("journal.db",)
+SNAPSHOT = ("snap",)
+#: the damage shows only when the files are compared, and the refusal recommends the repair
+MISMATCH = ("raft recover",)
 
-#: name: (which sample, what is done to it, what the refusal says; SAME: nothing is lost)
-CASES: dict[str, tuple[str, Damage, str]] = {
+#: name: (sample, damage, values that the refusal must name; SAME: nothing is lost). tests/snapshots has the messages.
+CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
     # the journal after an orderly stop
-    "journal empty": ("stopped", cut(journal_of, 0), JOURNAL + "is empty, and its mark"),
-    "journal missing": ("stopped", missing(journal_of), JOURNAL + "is missing, and its mark"),
-    "journal of garbage": ("stopped", garbage(journal_of), JOURNAL + "cannot be opened"),
+    "journal empty": ("stopped", cut(journal_of, 0), JOURNAL),
+    "journal missing": ("stopped", missing(journal_of), JOURNAL),
+    "journal of garbage": ("stopped", garbage(journal_of), JOURNAL),
     "journal without its last pages": ("stopped", cut(journal_of, 0.8), JOURNAL),
     "journal cut in half": ("stopped", cut(journal_of, 0.5), JOURNAL),
     "journal cut within its header": ("stopped", cut(journal_of, 0.002), JOURNAL),
@@ -251,35 +255,35 @@ CASES: dict[str, tuple[str, Damage, str]] = {
     "flipped bit in an entry's bytes": (
         "stopped",
         flipped_at(journal_of, b"w33"),
-        r"entry 33 in the journal .*checksum",
+        (*JOURNAL, 33),
     ),
-    "older copy of the journal": ("stopped", both_old, BEHIND),
-    "journal of another voter": ("stopped", replaced(journal_of, lambda s: s.other), "belongs to voter b, but this"),
+    "older copy of the journal": ("stopped", both_old, JOURNAL),
+    "journal of another voter": ("stopped", replaced(journal_of, lambda s: s.other), ("b",)),
     # rows that SQLite takes for sound
-    "an entry's bytes": ("stopped", sql("UPDATE entries SET data = x'00ff' WHERE idx = 33"), "entry 33 .*checksum"),
-    "an entry's checksum": ("stopped", sql("UPDATE entries SET crc = crc + 1 WHERE idx = 33"), "entry 33 .*checksum"),
-    "an entry's term": ("stopped", sql("UPDATE entries SET term = 2 WHERE idx = 33"), "entry 33 .*checksum"),
-    "an entry's index": ("stopped", sql("UPDATE entries SET idx = 99 WHERE idx = 33"), "lacks entries 33 to 33"),
-    "an entry's type": ("stopped", sql("UPDATE entries SET data = 'text' WHERE idx = 33"), "at 33 is no entry"),
+    "an entry's bytes": ("stopped", sql("UPDATE entries SET data = x'00ff' WHERE idx = 33"), (*JOURNAL, 33)),
+    "an entry's checksum": ("stopped", sql("UPDATE entries SET crc = crc + 1 WHERE idx = 33"), (*JOURNAL, 33)),
+    "an entry's term": ("stopped", sql("UPDATE entries SET term = 2 WHERE idx = 33"), (*JOURNAL, 33)),
+    "an entry's index": ("stopped", sql("UPDATE entries SET idx = 99 WHERE idx = 33"), (*JOURNAL, 33)),
+    "an entry's type": ("stopped", sql("UPDATE entries SET data = 'text' WHERE idx = 33"), (*JOURNAL, 33)),
     "the last entry's index": (
         "stopped",
         sql(f"UPDATE entries SET idx = 99 WHERE idx = {LAST + 1}"),
-        f"lacks entries {LAST + 1} to 98",
+        (*JOURNAL, LAST + 1, 98),
     ),
-    "a hole": ("stopped", sql("DELETE FROM entries WHERE idx IN (33, 34)"), "lacks entries 33 to 34"),
-    "a lost end": ("stopped", sql("DELETE FROM entries WHERE idx > 34"), f"lacks its last entries, 35 to {LAST + 1}"),
-    "a lost beginning": ("stopped", sql("DELETE FROM entries WHERE idx < 33"), r"lacks entries \d+ to 32"),
-    "all entries lost": ("stopped", sql("DELETE FROM entries"), "lacks its last entries"),
+    "a hole": ("stopped", sql("DELETE FROM entries WHERE idx IN (33, 34)"), (*JOURNAL, 33, 34)),
+    "a lost end": ("stopped", sql("DELETE FROM entries WHERE idx > 34"), (*JOURNAL, 35, LAST + 1)),
+    "a lost beginning": ("stopped", sql("DELETE FROM entries WHERE idx < 33"), (*JOURNAL, 32)),
+    "all entries lost": ("stopped", sql("DELETE FROM entries"), (*JOURNAL, LAST + 1)),
     "one entry too many": (
         "stopped",
         sql(f"INSERT INTO entries VALUES ({LAST + 2}, 1, 0, x'00')"),
-        f"entry {LAST + 2} .*checksum",
+        (*JOURNAL, LAST + 2),
     ),
     **{
         f"fact {name}": (
             "stopped",
             sql(f"UPDATE facts SET value = '{value}' WHERE name = '{name}'"),
-            JOURNAL + "has facts .* that do not match their checksum",
+            JOURNAL,
         )
         for name, value in {
             "term": "0",
@@ -293,29 +297,29 @@ CASES: dict[str, tuple[str, Damage, str]] = {
             "seal": "1 1 1 00000000 00000000 00000000",
         }.items()
     },
-    "a lost fact": ("stopped", sql("DELETE FROM facts WHERE name = 'vote'"), "do not match their checksum"),
+    "a lost fact": ("stopped", sql("DELETE FROM facts WHERE name = 'vote'"), JOURNAL),
     "no summary": (
         "stopped",
         sql("DELETE FROM facts WHERE name = 'seal'"),
-        "do not match their checksum",
+        JOURNAL,
     ),
-    "all facts gone": ("stopped", sql("DELETE FROM facts"), "do not match their checksum"),
+    "all facts gone": ("stopped", sql("DELETE FROM facts"), JOURNAL),
     "a fact of another type": (
         "stopped",
         sql("UPDATE facts SET value = x'00ff' WHERE name = 'term'"),
-        "do not match their checksum",
+        JOURNAL,
     ),
-    "the table of entries gone": ("stopped", sql("DROP TABLE entries"), "lacks its tables"),
+    "the table of entries gone": ("stopped", sql("DROP TABLE entries"), JOURNAL),
     # the write-ahead log after kill -9
     "wal missing": ("killed", missing(wal_of), JOURNAL),
     "wal empty": ("killed", cut(wal_of, 0), JOURNAL),
-    "wal cut in half": ("killed", cut(wal_of, 0.5), BEHIND),
-    "wal without its last bytes": ("killed", cut(wal_of, 0.999), BEHIND),
-    "wal with a zeroed tail": ("killed", zeroed(wal_of, 0.7), BEHIND),
+    "wal cut in half": ("killed", cut(wal_of, 0.5), JOURNAL),
+    "wal without its last bytes": ("killed", cut(wal_of, 0.999), JOURNAL),
+    "wal with a zeroed tail": ("killed", zeroed(wal_of, 0.7), JOURNAL),
     "wal of garbage": ("killed", garbage(wal_of), JOURNAL),
     "flipped bit in the wal's header": ("killed", flipped(wal_of, 17), JOURNAL),
-    "flipped bit in an entry in the wal": ("killed", flipped_at(wal_of, b"w33"), BEHIND),
-    "older copy of journal and wal": ("killed", both_old, BEHIND),
+    "flipped bit in an entry in the wal": ("killed", flipped_at(wal_of, b"w33"), JOURNAL),
+    "older copy of journal and wal": ("killed", both_old, JOURNAL),
     "older copy of the wal": ("killed", replaced(wal_of, lambda s: s.old), JOURNAL),
     "shm of garbage": ("killed", lambda r, s: (r / "raft" / "journal.db-shm").write_bytes(b"\x5a" * 32768), SAME),
     "shm missing": ("killed", lambda r, s: (r / "raft" / "journal.db-shm").unlink(missing_ok=True), SAME),
@@ -324,36 +328,36 @@ CASES: dict[str, tuple[str, Damage, str]] = {
     "mark empty": ("stopped", cut(lambda r: mark_path(journal_of(r)), 0), SAME),
     "mark of garbage": ("stopped", garbage(lambda r: mark_path(journal_of(r))), SAME),
     "older mark": ("stopped", replaced(lambda r: mark_path(journal_of(r)), lambda s: s.old), SAME),
-    "mark of another log": ("stopped", mark_of_another_log, "of another log than the mark"),
+    "mark of another log": ("stopped", mark_of_another_log, JOURNAL),
     # snapshots
-    "snapshot empty": ("stopped", cut(newest_snapshot, 0), SNAPSHOT + "is damaged"),
-    "snapshot cut": ("stopped", cut(newest_snapshot, 0.7), SNAPSHOT + "is damaged"),
-    "snapshot without its last byte": ("stopped", cut(newest_snapshot, 0.9999), SNAPSHOT + "is damaged"),
-    "snapshot with a zeroed tail": ("stopped", zeroed(newest_snapshot, 0.7), SNAPSHOT + "is damaged"),
-    "snapshot of garbage": ("stopped", garbage(newest_snapshot), SNAPSHOT + "is damaged"),
-    "flipped bit in a snapshot's magic": ("stopped", flipped(newest_snapshot, 2), SNAPSHOT + "is damaged"),
-    "flipped bit in a snapshot's header": ("stopped", flipped(newest_snapshot, 20), SNAPSHOT + "is damaged"),
-    "flipped bit in a snapshot's section": ("stopped", flipped_at(newest_snapshot, b"w9"), SNAPSHOT + "is damaged"),
-    "flipped bit in a snapshot's digest": ("stopped", flipped(newest_snapshot, -1), SNAPSHOT + "is damaged"),
-    "snapshot missing, journal goes on": ("stopped", missing(newest_snapshot), "after its newest snapshot at"),
+    "snapshot empty": ("stopped", cut(newest_snapshot, 0), SNAPSHOT),
+    "snapshot cut": ("stopped", cut(newest_snapshot, 0.7), SNAPSHOT),
+    "snapshot without its last byte": ("stopped", cut(newest_snapshot, 0.9999), SNAPSHOT),
+    "snapshot with a zeroed tail": ("stopped", zeroed(newest_snapshot, 0.7), SNAPSHOT),
+    "snapshot of garbage": ("stopped", garbage(newest_snapshot), SNAPSHOT),
+    "flipped bit in a snapshot's magic": ("stopped", flipped(newest_snapshot, 2), SNAPSHOT),
+    "flipped bit in a snapshot's header": ("stopped", flipped(newest_snapshot, 20), SNAPSHOT),
+    "flipped bit in a snapshot's section": ("stopped", flipped_at(newest_snapshot, b"w9"), SNAPSHOT),
+    "flipped bit in a snapshot's digest": ("stopped", flipped(newest_snapshot, -1), SNAPSHOT),
+    "snapshot missing, journal goes on": ("stopped", missing(newest_snapshot), MISMATCH),
     "all snapshots missing": (
         "stopped",
         lambda r, s: [p.unlink() for p in DataDir(r).snapshots.glob("*.snap")],  # type: ignore[return-value]
-        "there is no snapshot before it",
+        MISMATCH,
     ),
-    "snapshot under another name": ("stopped", renamed_snapshot, SNAPSHOT + "is of position"),
-    "old snapshots put back": ("stopped", snapshots_of(lambda s: s.old), "after its newest snapshot at"),
+    "snapshot under another name": ("stopped", renamed_snapshot, SNAPSHOT),
+    "old snapshots put back": ("stopped", snapshots_of(lambda s: s.old), MISMATCH),
     "older snapshot damaged, newest sound": ("stopped", cut(oldest_snapshot, 0.5), SAME),
     # more than one file
     "directory of another voter": (
         "stopped",
         whole_raft_of(lambda s: s.other),
-        "belongs to voter b, but this node is a",
+        ("b",),
     ),
     "snapshots without a journal": (
         "stopped",
         lambda r, s: [p.unlink() for p in (r / "raft").glob("journal.*")],  # type: ignore[return-value]
-        "there is a snapshot at entry .* but no journal beside it",
+        MISMATCH,
     ),
 }
 
@@ -364,14 +368,14 @@ ELSEWHERE = {"journal of another voter", "directory of another voter"}
 
 @pytest.mark.parametrize("name", CASES)
 def test_damage_is_named_or_changes_nothing(name: str, samples: Samples, tmp_path: Path) -> None:
-    sample, damage, said = CASES[name]
+    sample, damage, values = CASES[name]
     root = tmp_path / "a"
     shutil.copytree(getattr(samples, sample), root)
     damage(root, samples)
-    if said:
-        with pytest.raises(RaftError) as refused:
+    if values:
+        expected = MembersContradict if name in ELSEWHERE else JournalDamaged
+        with pytest.raises(expected, match=naming(*values)) as refused:
             content(root)
-        assert re.search(said, str(refused.value)), refused.value
         assert "\n" not in str(refused.value)
     else:
         assert content(root) == samples.sound
@@ -379,13 +383,13 @@ def test_damage_is_named_or_changes_nothing(name: str, samples: Samples, tmp_pat
 
 @pytest.mark.parametrize("name", sorted(CASES.keys() - ELSEWHERE))
 def test_verify_names_what_a_start_refuses(name: str, samples: Samples, tmp_path: Path) -> None:
-    sample, damage, said = CASES[name]
+    sample, damage, values = CASES[name]
     root = tmp_path / "a"
     shutil.copytree(getattr(samples, sample), root)
     damage(root, samples)
     report = verify(root)
     assert not any("\n" in sentence for sentence in report.damages)
-    if said or name == "older snapshot damaged, newest sound":
+    if values or name == "older snapshot damaged, newest sound":
         assert report.damages
         assert all(str(root) in sentence for sentence in report.damages), report.damages
     else:

@@ -9,6 +9,7 @@ from ringrift_cluster.raft import snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, RequestVote, Vote
 from statemachine.replica import Proposed
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.simulation.disk import Disk
 
@@ -168,7 +169,7 @@ class TestARestartKeepsWhatWasAcknowledged:
         data = bytearray(path.read_bytes())
         data[len(data) // 2] ^= 1
         path.write_bytes(data)
-        with pytest.raises(JournalDamaged, match=r"damaged.*voters add"):
+        with pytest.raises(JournalDamaged, match=naming(path, "voters add")):
             Guarded(tmp_path, disk=voter.disk)
 
     def test_a_journal_without_its_snapshot_stops_the_voter(self, tmp_path):
@@ -176,19 +177,19 @@ class TestARestartKeepsWhatWasAcknowledged:
         voter.follow(term=1, last=6, commit=6)
         voter.node.journal.drop_before(4)
         voter.get("b", AppendEntries(1, 6, 6, 1, entries(7, 7, 1)))
-        with pytest.raises(JournalDamaged, match="no snapshot before it"):
+        with pytest.raises(JournalDamaged, match=naming(4, "raft recover")):
             Guarded(tmp_path, disk=voter.disk)
 
     def test_a_snapshot_without_its_journal_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=6, commit=6)
-        self._snapshot(voter)
-        with pytest.raises(JournalDamaged, match="no journal beside it"):
+        at = self._snapshot(voter)
+        with pytest.raises(JournalDamaged, match=naming(at, "raft recover")):
             Guarded(tmp_path, disk=Disk("a"))
 
     def test_a_gap_in_the_journal_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=6)
         del voter.disk.entries[4]
-        with pytest.raises(JournalDamaged, match="gap"):
+        with pytest.raises(JournalDamaged, match=naming(3, 5)):
             Guarded(tmp_path, disk=voter.disk)

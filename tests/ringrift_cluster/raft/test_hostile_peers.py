@@ -310,12 +310,14 @@ class TestOnTheLine:
     @pytest.mark.parametrize("deed", ["inject", "flip", "repeat", "drop"])
     async def test_what_was_meddled_with_is_not_delivered(self, deed):
         active: list[bool] = []
+        intercepted = asyncio.Event()
         forged = encode(RequestVote(999, 1, 1))
 
         def meddle(data: bytes, dialling: bool) -> bytes:
             # The first message is 666; it is alone in its chunk.
             if not (active and dialling and encode(RequestVote(666, 1, 1)) in data):
                 return data
+            intercepted.set()
             match deed:
                 case "inject":
                     return framed(forged) + bytes(MAC_BYTES) + data
@@ -330,8 +332,7 @@ class TestOnTheLine:
             await pair.up()
             active.append(True)
             pair.transports[0].send("b", RequestVote(666, 1, 1))
-            sent_first = asyncio.get_running_loop().time()
-            await until(lambda: asyncio.get_running_loop().time() > sent_first + 0.05, "a chunk of its own")
+            await until(intercepted.is_set, "the first message to pass the proxy")
             pair.transports[0].send("b", RequestVote(667, 1, 1))
             await until(lambda: ("a", "down") in pair.houses[1].seen, "the end of the link")
             assert pair.counters[1].refusals["broken_seal"] == 1

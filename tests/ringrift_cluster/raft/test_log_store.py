@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sqlite3
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import freeze, header
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import entries
 
 
@@ -102,9 +104,9 @@ def test_a_flipped_bit_is_named(path):
     with sqlite3.connect(path) as db:
         db.execute("UPDATE entries SET data = x'00ff' WHERE idx = 3")
     db.close()
-    with pytest.raises(JournalDamaged, match=r"entry 3 .*checksum.*raft recover"):
+    with pytest.raises(JournalDamaged, match=naming(path, 3, "raft recover")):
         indexes(path)
-    assert any("entry 3" in d for d in verify(path.parent.parent).damages)
+    assert any(mentions(d, path, 3) for d in verify(path.parent.parent).damages)
 
 
 def test_a_gap_is_named(path):
@@ -112,26 +114,26 @@ def test_a_gap_is_named(path):
     with sqlite3.connect(path) as db:
         db.execute("DELETE FROM entries WHERE idx IN (3, 4)")
     db.close()
-    with pytest.raises(JournalDamaged, match="lacks entries 3 to 4"):
+    with pytest.raises(JournalDamaged, match=naming(path, 3, 4)):
         indexes(path)
 
 
 def test_a_file_that_is_no_journal_is_named(path):
     path.write_bytes(b"not a database" * 100)
-    with pytest.raises(JournalDamaged, match="cannot be opened"):
+    with pytest.raises(JournalDamaged, match=naming(path)):
         SqliteStore(path)
 
 
 def test_another_schema_is_named(path):
     write(path, Batch(facts={"schema": "99"}))
-    with pytest.raises(JournalDamaged, match="schema 99"):
+    with pytest.raises(JournalDamaged, match=naming(path, 99)):
         indexes(path)
 
 
 def test_a_failed_write_is_final(path):
     store = SqliteStore(path)
     store.close()
-    with pytest.raises(DiskFailed, match="stops rather than guess"):
+    with pytest.raises(DiskFailed, match=naming(path)):
         store.write(Batch(entries=entries(1, 1, 1)))
 
 
@@ -139,9 +141,11 @@ def test_a_full_disk_is_no_damage_and_what_was_written_before_it_stays(path):
     store = SqliteStore(path)
     store.write(Batch(entries=entries(1, 5, 1)))
     store._db.execute("PRAGMA max_page_count = 1")  # as if the disk had no room for another page
-    with pytest.raises(DiskFailed, match="the disk is full; free space there") as caught:
+    with pytest.raises(DiskFailed, match=naming(path)) as caught:
         store.write(Batch(entries=[(bytes(100_000), 6, 1)]))
-    assert trouble_behind(caught.value, path).passes
+    trouble = trouble_behind(caught.value, path)
+    assert trouble.is_full
+    assert trouble.passes
     store.close()
     assert indexes(path) == [1, 2, 3, 4, 5]
 
@@ -166,14 +170,14 @@ def test_a_journal_that_cannot_be_opened_now_is_not_called_damaged(path, monkeyp
 
 def test_a_journal_whose_first_start_was_cut_short_is_not_called_damaged(path):
     path.touch()
-    with pytest.raises(JournalUnused, match="start its node again"):
+    with pytest.raises(JournalUnused, match=naming(path)):
         SqliteStore(path, read_only=True)
     assert indexes(path) == []
 
 
 def test_the_directory_belongs_to_one_process(tmp_path):
     held = DataDir(tmp_path).lock()
-    with pytest.raises(DataDirLocked, match="in use by process"):
+    with pytest.raises(DataDirLocked, match=naming(tmp_path, os.getpid())):
         DataDir(tmp_path).lock()
     held.close()
     DataDir(tmp_path).lock().close()
@@ -206,14 +210,14 @@ class TestOffline:
         assert list(read_offline(data_dir, 9).state.work) == [f"w{i}" for i in range(3, 10)]
 
     def test_what_may_not_be_committed_is_not_shown(self, data_dir):
-        with pytest.raises(LookupError, match="committed up to 11, not 12"):
+        with pytest.raises(LookupError, match=naming(11, 12)):
             read_offline(data_dir, 12)
 
     def test_from_a_compacted_journal_it_starts_at_the_snapshot(self, data_dir, path):
         whole = read_offline(data_dir).chain
         write(path, Batch(drop_before=7))
         assert read_offline(data_dir).chain == whole
-        with pytest.raises(LookupError, match="no longer here"):
+        with pytest.raises(LookupError, match=naming(6, 8)):
             read_offline(data_dir, 6)
 
     def test_a_sound_directory_has_no_damages(self, data_dir):
@@ -223,8 +227,8 @@ class TestOffline:
 
     def test_a_damaged_snapshot_is_named(self, data_dir):
         (DataDir(data_dir).snapshots / "8-1.snap").write_bytes(b"RRSNAP1\nxx")
-        assert any("8-1.snap is damaged" in d for d in verify(data_dir).damages)
+        assert any("8-1.snap" in d for d in verify(data_dir).damages)
 
     def test_a_directory_without_a_voter_is_named(self, tmp_path):
-        with pytest.raises(JournalDamaged, match="holds no voter's journal"):
+        with pytest.raises(JournalDamaged, match=naming(tmp_path / "nothing")):
             read_offline(tmp_path / "nothing")

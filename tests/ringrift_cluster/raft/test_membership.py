@@ -6,6 +6,7 @@ import pytest
 
 from ringrift_cluster.raft.errors import DiskLost, MembersContradict
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, Hello, PreVote, RequestVote, Vote, Welcome
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
 from tests.simulation.disk import Disk
 
@@ -85,8 +86,8 @@ class TestALostDisk:
         again = Guarded(tmp_path, disk=voter.disk, join=False)
         answer = again.node.membership.judge(hello("b", log="another"))
         assert answer.reason == "other_log"
-        assert "`ringrift-node voters remove b`" in answer.detail
-        assert "`ringrift-node voters add b`" in answer.detail
+        assert "ringrift-node voters remove b" in answer.detail
+        assert "ringrift-node voters add b" in answer.detail
 
     def test_a_log_that_never_got_in_gives_way_to_the_one_that_did(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
@@ -97,10 +98,8 @@ class TestALostDisk:
 
     def test_the_voter_that_lost_it_stops_with_their_sentence(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
-        with pytest.raises(DiskLost, match="by another log"):
-            voter.node.membership.answered(
-                hello("b", cluster="x1"), Welcome("other_log", "b knows voter a by another log")
-            )
+        with pytest.raises(DiskLost, match="explanation-of-b"):
+            voter.node.membership.answered(hello("b", cluster="x1"), Welcome("other_log", "explanation-of-b"))
 
 
 class TestGreetings:
@@ -139,8 +138,8 @@ class TestTheMemberList:
         assert again.node.membership.voters == ("a", "b", "d")
 
     def test_another_voters_directory_refuses_to_start(self, tmp_path):
-        voter = Guarded(tmp_path)
-        with pytest.raises(MembersContradict, match="belongs to voter a"):
+        voter = Guarded(tmp_path, node_id="c")
+        with pytest.raises(MembersContradict, match=naming("b", "c")):
             Guarded(tmp_path, disk=voter.disk, node_id="b")
 
 

@@ -12,6 +12,7 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import ChangeRefused, NoLeader
 from statemachine.types import VoterInfo
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, add, free_ports, until
 
 
@@ -62,15 +63,16 @@ async def test_one_voter_becomes_three_and_one_again(tmp_path: Path):
         assert seen.value == 61
         leader = await cluster.leader()
         first = leader.status().node_id
-        with pytest.raises(NoLeader, match="handed leadership over"):
+        with pytest.raises(NoLeader):
             await leader.remove_voter(first)
+        assert leader.status().leader_id != first
         second, last = (n for n in "cba" if n != first)
         for name in (first, second):
             await cluster.of_leader(partial(RaftReplica.remove_voter, name=name))
             await until(lambda name=name: cluster.running[name].removed is not None, f"{name} knows that it is out")
             await cluster.stop(name)
         leader = await cluster.leader()
-        with pytest.raises(ChangeRefused, match="the last voter"):
+        with pytest.raises(ChangeRefused, match=naming(last)):
             await leader.remove_voter(last)
         await leader.propose([add("alone")])
         assert leader.status().voters == (last,)

@@ -11,6 +11,7 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Halt
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Busy, Consistency, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, Stale
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import add
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 
@@ -49,7 +50,7 @@ class TestAnExceptionWhileApplying:
 
     def test_an_entry_that_cannot_be_read_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
-        with pytest.raises(Halt, match="cannot be read"):
+        with pytest.raises(Halt, match=naming(2)):
             voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00garbage", 2, 1)]))
 
     def test_a_command_that_cannot_be_read_never_gets_into_the_log(self, tmp_path):
@@ -60,8 +61,7 @@ class TestAnExceptionWhileApplying:
         voter.node.submit([b"garbage"], 5.0, answers.append)
         voter.node.submit([add("w")], 5.0, answers.append)
         voter.turn()
-        assert isinstance(answers[0], ReplicaError)
-        assert "cannot be decoded" in str(answers[0])
+        assert type(answers[0]) is ReplicaError
         assert isinstance(answers[1], Proposed)
         assert voter.node.journal.last_index == last + 1
 

@@ -13,6 +13,8 @@ from ringrift_cluster.raft import pysyncobj_adapter
 from ringrift_cluster.raft.messages import AppendEntries
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, private_syncobj, sync_obj_settings
+from statemachine.errors import Halt
+from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock
 
 
@@ -79,8 +81,13 @@ def test_there_is_one_replicated_method():
 
 def test_only_a_leader_appends(tmp_path):
     voter = Guarded(tmp_path)
-    with pytest.raises(RuntimeError, match="only a leader appends"):
+    with pytest.raises(RuntimeError):
         voter.node.sync_obj.append(b"x")
+    assert voter.node.journal.last_index == 1
+    voter.lead()
+    last = voter.node.journal.last_index
+    voter.node.sync_obj.append(b"x")
+    assert voter.node.journal.last_index == last + 1
 
 
 class Bomb:
@@ -96,7 +103,7 @@ def _explode() -> None:
 
 def test_a_pickle_in_an_entry_is_bytes_and_nothing_else(tmp_path):
     voter = Guarded(tmp_path)
-    with pytest.raises(Exception, match="cannot be read"):
+    with pytest.raises(Halt, match=naming(2)):
         voter.get("b", AppendEntries(1, 2, 1, 0, [(b"\x00" + pickle.dumps(Bomb()), 2, 1)]))
     assert not Bomb.exploded
     assert pysyncobj_adapter.OpaqueCommands.loads(pickle.dumps(Bomb()))[0] == 0

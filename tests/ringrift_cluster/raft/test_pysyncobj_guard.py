@@ -13,6 +13,7 @@ from statemachine.commands import encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.work import AddWork
 from statemachine.replica import Proposed, TooLarge
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries, entry
 
 
@@ -175,9 +176,9 @@ class TestARejectionLeadsStraightToWhatIsCertain:
         voter.acknowledge("b", 6)
         assert voter.raft.commit == 6
         voter.get("b", AppendReply(term, 2, False, 1))
-        assert "its disk lost data" in voter.node.replication.excluded["b"]
+        assert mentions(voter.node.replication.excluded["b"], 6, "voters remove b")
         voter.wait(0.1)
-        assert "its disk lost data" in voter.node.status.refused["b"]
+        assert voter.node.status.refused["b"] == voter.node.replication.excluded["b"]
         voter.get("b", AppendReply(term, 9, True, 8))
         assert voter.raft.commit == 6
 
@@ -196,13 +197,13 @@ class TestWhatIsCommittedIsNeverRemoved:
     def test_a_conflict_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(Diverged, match="committed"):
+        with pytest.raises(Diverged, match=naming(3)):
             voter.get("b", AppendEntries(2, 5, 2, 1, entries(3, 3, 2)))
 
     def test_another_term_below_the_commit_index_stops_the_voter(self, tmp_path):
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=5, commit=5)
-        with pytest.raises(Diverged, match="one of them has lost or altered data"):
+        with pytest.raises(Diverged, match=naming(4, "b")):
             voter.get("b", AppendEntries(3, 5, 4, 2, []))
 
 
@@ -275,7 +276,7 @@ class TestCompactionKeepsOneEntry:
 
     def test_our_journal_refuses(self):
         journal = Journal(StoredLog({}, entries(1, 3, 1)))
-        with pytest.raises(Diverged, match="one must stay"):
+        with pytest.raises(Diverged, match=naming(3)):
             journal.deleteEntriesTo(3)
         journal.deleteEntriesTo(2)
         assert [e[1] for e in journal[:]] == [3]

@@ -16,6 +16,7 @@ from ringrift_cluster.raft.snapshots import load
 from ringrift_cluster.raft.verify import verify
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.loopback import Loopback, add, until
 from tests.ringrift_cluster.raft.test_membership_change import Growing
 
@@ -104,22 +105,22 @@ class TestRecover:
         at = data.rindex(b"w15")
         old.write_bytes(data[:at] + b"W" + data[at + 1 :])
         found = survivor(tmp_path / "b", "b")
-        assert any(sentence.endswith("does not match its checksum") for sentence in found.lost)
+        assert any(mentions(message, old) for message in found.lost)
         assert set(found.machine.state.work) == {f"w{n}" for n in range(15)}
 
     async def test_a_directory_of_another_voter_or_of_a_running_node_is_refused(self, tmp_path):
         await three_with_work(tmp_path)
         found = survivor(tmp_path / "b", "b")
-        with pytest.raises(RecoveryRefused, match="belongs to voter b, not a"):
+        with pytest.raises(RecoveryRefused, match=naming("b", "--keep")):
             survivor(tmp_path / "b", "a")
         held = DataDir(tmp_path / "b").lock()
-        with pytest.raises(DataDirLocked, match="stop it first"):
+        with pytest.raises(DataDirLocked, match=naming(tmp_path / "b")):
             recover(tmp_path / "b", B, found)
         held.close()
-        with pytest.raises(RecoveryRefused, match="holds no voter's files"):
+        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "nobody" / "raft")):
             survivor(tmp_path / "nobody", "b")
         DataDir(tmp_path / "empty").create()
-        with pytest.raises(RecoveryRefused, match="nothing to begin with"):
+        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "empty")):
             survivor(tmp_path / "empty", "b")
 
 
@@ -144,7 +145,7 @@ class TestRestore:
 
     async def test_a_directory_with_a_voter_is_left_alone(self, tmp_path):
         head, machine = load(await self._backup(tmp_path))
-        with pytest.raises(RecoveryRefused, match="holds a voter's files already"):
+        with pytest.raises(RecoveryRefused, match=naming(tmp_path / "old" / "a" / "raft", "--data-dir")):
             restore(tmp_path / "old" / "a", VoterInfo("a", "x:1"), head, machine)
 
 

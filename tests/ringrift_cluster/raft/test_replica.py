@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 import shutil
 import threading
 
@@ -25,6 +26,7 @@ from statemachine.errors import Done
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
 from statemachine.types import PeerFacts
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.loopback import Loopback, add, free_ports, until
 
 
@@ -56,7 +58,7 @@ async def test_a_node_whose_release_cannot_read_the_log_is_not_let_in(tmp_path):
         voter = cluster.running["a"]
         while (await voter.read(lambda s: s.cluster.feature_level)).value < SUPPORTED_FEATURE_LEVEL:
             await voter.propose([encode_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))])
-        with pytest.raises(ReplicaError, match=r"release 0\.1\.0 supports 1; install the newer release on f1"):
+        with pytest.raises(ReplicaError, match=naming("0.1.0", SUPPORTED_FEATURE_LEVEL, "f1")):
             await voter.propose([joining(1)])
         await voter.propose([joining(SUPPORTED_FEATURE_LEVEL)])
         assert (await voter.read(lambda s: list(s.peers))).value == ["f1"]
@@ -138,8 +140,8 @@ async def test_leadership_moves_under_load_and_no_command_fails(tmp_path):
         total = sum(await asyncio.gather(*workers))
         seen = await leader.read(lambda s: len(s.work), consistency=Consistency.LINEARIZABLE)
         assert seen.value == total
-        with pytest.raises(NoLeader, match="not taken over"):
-            await leader.transfer_leadership("nobody")
+        with pytest.raises(NoLeader, match="no-such-voter"):
+            await leader.transfer_leadership("no-such-voter")
 
 
 async def test_followers_get_a_feed_and_a_snapshot_that_lead_to_the_same_state(tmp_path):
@@ -246,8 +248,7 @@ async def test_a_change_that_was_dropped_because_of_a_bug_is_said_in_the_status(
         monkeypatch.setitem(HANDLERS, AddWork, fail)
         await leader.propose([add("w")])
         (said,) = leader.complaints()
-        assert said.startswith("changes were dropped (1) because of a fault of this release")
-        assert "AddWork failed with KeyError in fail, line " in said
+        assert mentions(said, 1, "AddWork", "KeyError", "fail")
 
 
 async def test_a_query_that_fails_fails_its_caller_alone(tmp_path):
@@ -269,7 +270,7 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
         shutil.rmtree(tmp_path / wiped)
         await cluster.start(wiped)
         await until(lambda: wiped in cluster.halted, "the wiped voter stops")
-        assert f"`ringrift-node voters remove {wiped}`" in cluster.halted[wiped]
+        assert f"ringrift-node voters remove {wiped}" in cluster.halted[wiped]
         halted = cluster.running[wiped]
         assert halted.status().halted == cluster.halted[wiped]
         with pytest.raises(Halted):
@@ -320,7 +321,7 @@ async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_sa
         shutil.copytree(tmp_path / "copy", tmp_path / old)
         await cluster.start(old)
         await until(lambda: old in leader.status().refused, "it is excluded")
-        assert "its disk lost data" in leader.status().refused[old]
+        assert f"voters remove {old}" in leader.status().refused[old]
         await leader.propose([add("y")])
         assert "y" not in (await cluster.running[old].read(lambda state: set(state.work))).value
 
@@ -343,7 +344,7 @@ class TestStarting:
 
     def test_a_taken_port_is_one_sentence(self, tmp_path):
         first = RaftReplica.start(self.config(tmp_path / "1", (port := free_ports(1)[0])))
-        with pytest.raises(PortTaken, match=f"127.0.0.1:{port} of a cannot be used.*configure another port"):
+        with pytest.raises(PortTaken, match=naming(f"127.0.0.1:{port}")):
             RaftReplica.start(self.config(tmp_path / "2", port))
         asyncio.run(first.stop())
         asyncio.run(RaftReplica.start(self.config(tmp_path / "2", port)).stop())
@@ -351,18 +352,18 @@ class TestStarting:
     def test_a_directory_in_use_is_one_sentence(self, tmp_path):
         one, two = free_ports(2)
         first = RaftReplica.start(self.config(tmp_path, one))
-        with pytest.raises(DataDirLocked, match="in use by process"):
+        with pytest.raises(DataDirLocked, match=naming(tmp_path, os.getpid())):
             RaftReplica.start(self.config(tmp_path, two))
         asyncio.run(first.stop())
 
     def test_another_voters_directory_is_one_sentence(self, tmp_path):
         port = free_ports(1)[0]
         asyncio.run(RaftReplica.start(self.config(tmp_path, port)).stop())
-        with pytest.raises(MembersContradict, match="belongs to voter a, but this node is b"):
+        with pytest.raises(MembersContradict, match=naming("a", "b")):
             RaftReplica.start(self.config(tmp_path, port, node_id="b", voters={"b": f"127.0.0.1:{port}"}))
 
     def test_the_node_must_be_a_voter(self, tmp_path):
-        with pytest.raises(ValueError, match="not among the voters"):
+        with pytest.raises(ValueError, match=naming("z")):
             self.config(tmp_path, 1, node_id="z")
 
 
@@ -372,5 +373,5 @@ def test_a_voter_without_file_handles_for_its_loop_says_so(tmp_path, monkeypatch
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr("ringrift_cluster.raft.event_loop.asyncio.run", fails)
-    with pytest.raises(OSError, match="Too many open files"):
+    with pytest.raises(OSError, check=lambda error: error.errno == errno.EMFILE):
         RaftReplica.start(VoterConfig(node_id="a", voters={"a": "127.0.0.1:1"}, data_dir=tmp_path))

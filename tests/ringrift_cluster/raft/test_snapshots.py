@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from executors.storage.disk_errors import DiskTrouble
 from ringrift_cluster.raft import snapshot_store, snapshots
 from ringrift_cluster.raft.errors import DiskFailed
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, FetchPart, OfferSnapshot, SnapshotPart
@@ -404,7 +405,9 @@ class TestDisksWithoutRoom:
             snapshots.want(voter.node, 0, answers.append)
             voter.turn()
             run_jobs(voter)
-            assert "the disk is full" in str(answers.pop())
+            refusal = answers.pop()
+            assert isinstance(refusal, Stale)
+            assert str(DiskTrouble(errno.ENOSPC, tmp_path, "")) in str(refusal)
             assert list(tmp_path.iterdir()) == [], "half a file takes room"
             # It is not tried again in each turn.
             snapshots.want(voter.node, 0, answers.append)

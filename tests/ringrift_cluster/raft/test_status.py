@@ -7,6 +7,7 @@ import logging
 import pytest
 
 from ringrift_cluster.raft.status import PATIENCE_S, QuorumLog
+from tests.ringrift_cluster.mentions import mentions
 from tests.support.memory_replica import MemoryReplica
 
 LATE_S = PATIENCE_S + 1
@@ -26,9 +27,8 @@ def test_the_survivor_of_a_quorum_loss_says_it_once_and_its_end(caplog: pytest.L
         log.poll(replica.status(), float(second))
     ((level, sentence),) = said(caplog)
     assert level == "ERROR"
-    assert sentence.startswith(
-        "event=no_leader voter=c term=1 detail=the quorum is lost: 2 of 3 voters are not heard (a, b)"
-    )
+    assert sentence.startswith("event=no_leader voter=c term=1 detail=")
+    assert mentions(sentence, 2, 3, "a, b")
     replica.pretend(leader_id="a", term=2)
     log.poll(replica.status(), 60.0)
     log.poll(replica.status(), 61.0)
@@ -39,7 +39,9 @@ def test_a_majority_that_elects_nobody_is_told_apart(caplog: pytest.LogCaptureFi
     replica, log = MemoryReplica("c"), QuorumLog(0.0)
     replica.pretend(role="candidate", leader_id=None, voters_heard=("b", "c"))
     log.poll(replica.status(), LATE_S)
-    assert "a majority is heard (b, c) and has elected no leader yet" in said(caplog)[0][1]
+    ((_, message),) = said(caplog)
+    assert message.startswith("event=no_leader ")
+    assert mentions(message, "b, c")
 
 
 def test_a_failover_of_seconds_is_no_trouble(caplog: pytest.LogCaptureFixture) -> None:

@@ -84,9 +84,10 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         await cluster.start("b")
         await until(lambda: cluster.running["b"].status().ready, "b to be back under a's new certificate")
         # One that the others would refuse is not taken: the voter goes on under the one it has.
-        cluster.authority.files("a", cluster.authority.make("a", voter=False))
+        assert not cluster.tls["a"].complaint
+        refused = cluster.authority.files("a", cluster.authority.make("a", voter=False))
         cluster.tls["a"].refresh()
-        assert "of another node or role" in cluster.tls["a"].complaint
+        assert str(refused.cert) in cluster.tls["a"].complaint
         await cluster.stop("b")
         await cluster.start("b")
         await until(lambda: cluster.running["b"].status().ready, "b to be back under the certificate that a kept")

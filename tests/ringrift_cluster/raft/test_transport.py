@@ -169,7 +169,7 @@ async def test_a_lost_connection_comes_back():
 
 @pytest.mark.parametrize("address", ["", "host", "host:", ":1", "host:x", "host:70000"])
 def test_an_address_is_host_and_port(address):
-    with pytest.raises(ValueError, match="host:port"):
+    with pytest.raises(ValueError, match=r"(?i)host:port"):
         split_address(address)
 
 

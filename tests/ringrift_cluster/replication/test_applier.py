@@ -18,6 +18,7 @@ from statemachine.machine import StateMachine
 from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import freeze, header, read_header, write
 from statemachine.types import Beat
+from tests.ringrift_cluster.mentions import mentions, naming
 from tests.support.feeding import Cluster
 from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
 
@@ -96,8 +97,8 @@ async def test_a_second_wrong_chain_halts_the_follower_with_a_sentence(tmp_path:
             if number == 2:
                 await eventually(lambda: replica.status().ready)
         await eventually(lambda: replica.status().halted is not None)
-        assert "differed" in (replica.status().halted or "")
-        with pytest.raises(Halted, match="second time"):
+        assert mentions(replica.status().halted, "f1", cluster.leader.machine.index)
+        with pytest.raises(Halted, match=naming(replica.status().halted)):
             await replica.read(lambda state: None)
         with pytest.raises(Halted):
             await replica.propose([item("w9")])
@@ -131,8 +132,8 @@ async def test_a_newer_feature_level_turns_an_older_release_read_only(
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
         said = replica.status().read_only or ""
-        assert "feature level 1 and f1 supports 0" in said
-        with pytest.raises(ReadOnly, match="install the newer release"):
+        assert mentions(said, 1, "f1", 0)
+        with pytest.raises(ReadOnly, match=naming(said)):
             await replica.propose([item("w2")])
         assert (await replica.read(lambda s: list(s.work), consistency=Consistency.LINEARIZABLE)).value == ["w1"]
         # It still applies what is decided, so the leases of what it runs may go on.
@@ -147,10 +148,12 @@ async def test_an_entry_that_an_older_release_cannot_read_leaves_it_standing_and
     cluster.leader.commit([item("w1")])
     async with following(cluster, tmp_path / "f") as replica:
         await caught_up(replica, cluster)
+        while_applying = replica.status().read_only
         _feed_unreadable(cluster)
-        await eventually(lambda: "stays at entry" in (replica.status().read_only or ""))
+        await eventually(lambda: replica.status().read_only != while_applying)
+        assert replica.status().halted is None
         assert (await replica.read(lambda s: list(s.work))).value == ["w1"]
-        await no_heartbeat_is_acknowledged(cluster, replica, "stays at entry")
+        await no_heartbeat_is_acknowledged(cluster, replica, replica.status().read_only)
 
 
 async def test_an_entry_that_cannot_be_read_at_its_own_level_halts_the_follower(tmp_path: Path) -> None:
@@ -160,13 +163,13 @@ async def test_an_entry_that_cannot_be_read_at_its_own_level_halts_the_follower(
         await caught_up(replica, cluster)
         _feed_unreadable(cluster)
         await eventually(lambda: replica.status().halted is not None)
-        assert "cannot be read by this release" in (replica.status().halted or "")
-        await no_heartbeat_is_acknowledged(cluster, replica, "cannot be read")
+        assert mentions(replica.status().halted, "f1", cluster.leader.machine.index + 1)
+        await no_heartbeat_is_acknowledged(cluster, replica, replica.status().halted)
 
 
-async def no_heartbeat_is_acknowledged(cluster: Cluster, replica: FollowerReplica, why: str) -> None:
+async def no_heartbeat_is_acknowledged(cluster: Cluster, replica: FollowerReplica, why: str | None) -> None:
     """For a follower that stands still: it must not look alive and well to the cluster."""
-    with pytest.raises(Halted, match=why):
+    with pytest.raises(Halted, match=naming(why)):
         await replica.record(Beat("f1", 7))
     assert not any(v.beats for v in cluster.voters.values())
 
@@ -203,7 +206,7 @@ async def test_a_cluster_whose_level_was_raised_is_followed_by_a_release_that_su
         (result,) = cluster.leader.commit([encode_command(RaiseFeatureLevel(2))]).results
         assert isinstance(result, Done)
         await caught_up(replica, cluster)
-        assert "feature level 2" in (replica.status().read_only or "")
+        assert mentions(replica.status().read_only, 2, 1)
 
 
 async def test_a_fresh_read_is_refused_once_the_last_word_is_too_old(tmp_path: Path) -> None:
@@ -218,7 +221,7 @@ async def test_a_fresh_read_is_refused_once_the_last_word_is_too_old(tmp_path: P
             await eventually(lambda: replica.status().voters_heard == ())
             now = 10.0
             assert replica.status().contact_age_ms >= 6_000
-            with pytest.raises(Stale, match="s old"):
+            with pytest.raises(Stale, match="f1"):
                 await replica.read(lambda s: 1, consistency=Consistency.FRESH)
             assert (await replica.read(lambda s: 1)).value == 1
             cluster.net.down = set()

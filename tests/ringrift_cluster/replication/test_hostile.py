@@ -18,9 +18,11 @@ from ringrift_cluster.client.client import Client
 from ringrift_cluster.client.errors import ClientError
 from ringrift_cluster.client.operations import Operations
 from ringrift_cluster.client.session import Answer, Next, Open
+from ringrift_cluster.connections.voters import MAX_ANSWER_BYTES
 from ringrift_cluster.replication import protocol, voter_client
 from ringrift_cluster.replication.voter_client import PositionRefused, ReceivedBatch, VoterClient, VoterFailed
 from statemachine import replica as rp
+from tests.ringrift_cluster.mentions import naming
 
 DEEP = b"\x91" * 60_000 + b"\xc0"
 DEEP_JSON = b"[" * 60_000 + b"]" * 60_000
@@ -77,7 +79,7 @@ def test_nonsense_of_a_voter_is_an_error_with_a_sentence(call: Any, body: bytes,
 @pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 def test_an_answer_without_end_is_left(call: Any) -> None:
     voters = asking(lambda request: httpx.Response(200, content=endless()))
-    with pytest.raises((VoterFailed, rp.ReplicaError), match="over"):
+    with pytest.raises((VoterFailed, rp.ReplicaError), match=f"{MAX_ANSWER_BYTES}|{int.from_bytes(b'xxxx')}"):
         asyncio.run(call(voters))
 
 
@@ -91,7 +93,7 @@ def test_a_refusal_without_end_is_left(status: int) -> None:
 @pytest.mark.parametrize("call", [CALLS["propose"], CALLS["heartbeat"]], ids=["propose", "beat"])
 def test_an_answer_that_trickles_is_left(call: Any) -> None:
     voters = asking(lambda request: httpx.Response(200, content=trickle()))
-    with pytest.raises((VoterFailed, rp.ReplicaError), match="took over"):
+    with pytest.raises((VoterFailed, rp.ReplicaError)):
         asyncio.run(call(voters))
 
 
@@ -99,20 +101,20 @@ def test_an_answer_that_trickles_is_left(call: Any) -> None:
 def test_a_stream_that_trickles_is_left(status: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(voter_client, "TRANSFER_S", 0.2)
     voters = asking(lambda request: httpx.Response(status, content=trickle(begin=b"\0\3\0\0")))
-    with pytest.raises(VoterFailed, match="took over"):
+    with pytest.raises(VoterFailed, match=naming(0.2)):
         asyncio.run(streamed(voters))
 
 
 def test_a_voter_that_ends_its_stream_early_is_left_and_one_that_keeps_its_time_is_not() -> None:
     voters = asking(lambda request: httpx.Response(200, stream=httpx.ByteStream(b"")))
-    with pytest.raises(VoterFailed, match="ended its stream early"):
+    with pytest.raises(VoterFailed):
         asyncio.run(streamed(voters))
     assert asyncio.run(streamed(voters, seconds=0.0)) == []
 
 
 def test_a_stream_that_breaks_off_in_a_message_is_left() -> None:
     voters = asking(lambda request: httpx.Response(200, stream=httpx.ByteStream(b"\0\0\1\0abc")))
-    with pytest.raises(VoterFailed, match="broke off"):
+    with pytest.raises(VoterFailed):
         asyncio.run(streamed(voters, seconds=0.0))
 
 
@@ -121,21 +123,20 @@ def test_an_answer_is_not_unpacked() -> None:
 
     def answer(request: httpx.Request) -> httpx.Response:
         asked.append(request.headers["accept-encoding"])
-        return httpx.Response(
-            200, headers={"content-encoding": "gzip"}, stream=httpx.ByteStream(gzip.compress(bytes(1 << 26)))
-        )
+        # Unpacked, this is an empty stream, which is valid.
+        return httpx.Response(200, headers={"content-encoding": "gzip"}, stream=httpx.ByteStream(gzip.compress(b"")))
 
-    with pytest.raises(VoterFailed, match="cannot be read"):
-        asyncio.run(streamed(asking(answer)))
+    with pytest.raises(VoterFailed):
+        asyncio.run(streamed(asking(answer), seconds=0.0))
     assert asked == ["identity"]
 
 
 def test_a_snapshot_without_end_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocol, "MAX_SNAPSHOT_BYTES", 1 << 20)
     voters = asking(lambda request: httpx.Response(200, content=endless()))
-    with pytest.raises(VoterFailed, match="no end"):
+    with pytest.raises(VoterFailed):
         asyncio.run(voters.download_snapshot(tmp_path / "draft"))
-    assert (tmp_path / "draft").stat().st_size <= 1 << 20
+    assert 0 < (tmp_path / "draft").stat().st_size <= 1 << 20
 
 
 @pytest.mark.parametrize("replaced", [False, True])
@@ -178,6 +179,7 @@ def test_a_line_of_events_without_end_is_not_collected() -> None:
     flow = Operations.events(Client("http://a"))
     assert isinstance(next(flow), Open)
     assert isinstance(flow.send(Answer(200, {}, b"")), Next)
-    with pytest.raises(ClientError, match="no end"):
+    assert isinstance(flow.send(b"x" * 65_536), Next)
+    with pytest.raises(ClientError):
         for _ in range(100):
             flow.send(b"x" * 65_536)

@@ -79,7 +79,7 @@ def machine(driver: str, cuda: str, *devices: Gpu) -> PeerFacts:
         (machine("580.1", "13.0"), "13.0", (9, 0), "import", "libcudnn.so.9 is missing", FAILED, "+cu130"),
         (machine("580.1", "13.0"), "13.0", (9, 0), "init", "system not yet initialized", FAILED, gpus.DRIVER_FIX),
         (machine("580.1", "13.0"), "13.0", (9, 0), "crash", "", FAILED, gpus.DRIVER_FIX),
-        (machine("580.1", "13.0"), "13.0", (9, 0), "compute", "CUDA out of memory", WARNING, "idle"),
+        (machine("580.1", "13.0"), "13.0", (9, 0), "compute", "CUDA out of memory", WARNING, ""),
     ],
 )
 async def test_torch_is_tested_against_the_driver_and_the_gpu(
