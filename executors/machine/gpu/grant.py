@@ -152,7 +152,7 @@ class GrantedGpus:
                 if entry not in self._logged:
                     self._logged.add(entry)
                     detail = "CUDA_VISIBLE_DEVICES is read up to this entry, which names no GPU or several"
-                    log.warning("event=gpu_grant_invalid entry=%r detail=%s", entry, detail)
+                    log.warning("event=gpu_grant_invalid entry=%s detail=%s", entry, detail)
                 break
             allowed |= uuids
         return allowed, ""

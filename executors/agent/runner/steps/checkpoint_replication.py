@@ -45,7 +45,7 @@ async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
 def _log_fault(job: str, task: asyncio.Task[None]) -> None:
     """Log an unexpected error. The job continues without replication."""
     if not task.cancelled() and (error := task.exception()):
-        log.warning("event=checkpoint_not_saved job=%s error=%r", job, error, exc_info=error)
+        log.warning("event=checkpoint_not_saved job=%s error=%s", job, error, exc_info=error)
 
 
 class CheckpointReplicator:
