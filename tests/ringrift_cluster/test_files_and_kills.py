@@ -16,6 +16,8 @@ from tests.support.killed import DATA, DIGEST, STEPS, KeptMachine, perform, whol
 ROOT = Path(__file__).resolve().parents[2]
 #: points at which every step has something at stake
 FEWEST = 2
+#: `make test` kills a step at every Nth point, by default every second; `make chaos` kills it at every point
+STRIDES = {"fetch": 4, "copy": 5, "send": 5, "scrub": 5}
 
 
 def state_of(root: Path) -> State:
@@ -39,11 +41,14 @@ def check(step: str, root: Path, *, ended: bool) -> None:
     assert {holder for holder in row.holders if holder not in missing | bad}, "the last good copy is gone"
 
 
-@pytest.fixture(scope="module")
-def killed(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, int]]:
-    """Folders that killed processes have left, and how many there are for each step."""
+@pytest.fixture(scope="module", params=["sampled", pytest.param("all", marks=pytest.mark.long("chaos"))])
+def killed(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> tuple[Path, dict[str, list[int]]]:
+    """Return the folder that the killed processes have left, and the points at which each step was killed."""
+    strides = [f"{step}={1 if request.param == 'all' else STRIDES.get(step, 2)}" for step in STEPS]
     root = tmp_path_factory.mktemp("killed")
-    command = [sys.executable, "-m", "tests.support.killed", str(root)]
+    command = [sys.executable, "-m", "tests.support.killed", str(root), *strides]
     said = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, timeout=600)
     assert said.returncode == 0
     return root, json.loads(said.stdout)
@@ -51,11 +56,11 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, in
 
 @pytest.mark.parametrize("step", STEPS)
 def test_a_kill_at_any_point_leaves_nothing_half_and_the_next_process_ends_the_step(
-    step: str, killed: tuple[Path, dict[str, int]]
+    step: str, killed: tuple[Path, dict[str, list[int]]]
 ) -> None:
     folder, kills = killed
-    assert kills[step] >= FEWEST
-    for number in range(1, kills[step] + 1):
+    assert len(kills[step]) >= FEWEST
+    for number in kills[step]:
         root = folder / step / str(number)
         check(step, root, ended=False)
         perform(step, root)

@@ -47,20 +47,29 @@ def spoil(path: Path) -> None:
 # --- spreading ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long("fleet")
 def test_fifty_nodes_get_one_file_and_nobody_sends_it_more_than_three_times(tmp_path: Path) -> None:
+    check_spreading(tmp_path, node_count=50, size_bytes=3_000_000)
+
+
+def test_a_file_spreads_over_three_hops_and_nobody_sends_it_more_than_three_times(tmp_path: Path) -> None:
+    check_spreading(tmp_path, node_count=15, size_bytes=1_000_000)
+
+
+def check_spreading(tmp_path: Path, node_count: int, size_bytes: int) -> None:
     async def go(made: Site) -> None:
         source = made.node("source")
-        nodes = [made.node(f"n{i}") for i in range(50)]
-        digest = source.make(os.urandom(3_000_000), "model")
+        nodes = [made.node(f"n{i}") for i in range(node_count)]
+        digest = source.make(os.urandom(size_bytes), "model")
         made.rules('{"copies": {"default": 0, "model": 0}}')
         async with looked_after(*nodes):
             paths = await asyncio.gather(*(node.fetch(digest) for node in nodes))
-            await eventually(lambda: len(made.row(digest).holders) == 51)
-        assert all(path.stat().st_size == 3_000_000 for path in paths)
-        copies = {node.name: node.services.files.gate.sent_bytes / 3_000_000 for node in (source, *nodes)}
+            await eventually(lambda: len(made.row(digest).holders) == node_count + 1)
+        assert all(path.stat().st_size == size_bytes for path in paths)
+        copies = {node.name: node.services.files.gate.sent_bytes / size_bytes for node in (source, *nodes)}
         assert copies["source"] <= 3.01
         assert max(copies.values()) <= 3.01
-        assert sum(copies.values()) == pytest.approx(50, abs=0.01)
+        assert sum(copies.values()) == pytest.approx(node_count, abs=0.01)
 
     run(tmp_path, go, 150)
 

@@ -25,7 +25,10 @@ NAMES = ("HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY", "all_proxy")
 def calls_of_httpx() -> Iterator[tuple[str, ast.Call]]:
     for package in ("ringrift_cluster", "executors", "statemachine"):
         for path in sorted((ROOT / package).rglob("*.py")):
-            for node in ast.walk(ast.parse(path.read_text())):
+            source = path.read_text()
+            if "httpx." not in source:
+                continue
+            for node in ast.walk(ast.parse(source)):
                 if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
                     yield f"{path.relative_to(ROOT)}:{node.lineno}", node
 

@@ -1,14 +1,15 @@
-"""Steps of a node's files in processes that are killed: python -m tests.support.killed ROOT
+"""Steps of a node's files in processes that are killed: python -m tests.support.killed ROOT STEP=STRIDE...
 
 Each step runs in a forked process on a folder of its own, and that process kills itself at its first point, the next
 one at its second, and so on, until one comes to the end of the step. Points are: before each call that opens, renames,
 links, removes or changes the mode of a file below the folder, before each fsync, and before and after each entry of
-the log. Prints how many were killed in each step.
+the log. A stride of N kills at every Nth point only. Prints the points at which each step was killed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import gc
 import hashlib
 import json
 import os
@@ -264,9 +265,12 @@ def die_at(number: int, name: str, root: Path) -> None:
     perform(name, root, arm, reach)
 
 
-def killed_in(name: str, root: Path) -> int:
-    """Perform a step in processes that are killed one point later each time; how many were."""
-    for number in range(1, MOST):
+def killed_in(name: str, root: Path, stride: int) -> list[int]:
+    """Perform a step in processes that are killed `stride` points later each time, and return those points."""
+    # Otherwise every child repeats the lazy imports and copies the pages that the garbage collector visits.
+    perform(name, root / "warm-up")
+    gc.freeze()
+    for number in range(1, MOST, stride):
         child = os.fork()
         if not child:
             die_at(number, name, root / str(number))
@@ -275,7 +279,7 @@ def killed_in(name: str, root: Path) -> int:
         if os.WIFEXITED(status):
             if os.WEXITSTATUS(status):
                 sys.exit(f"{name} failed before its point {number}")
-            return number - 1
+            return list(range(1, number, stride))
     sys.exit(f"{name} has more than {MOST} points")
 
 
@@ -285,4 +289,5 @@ def whole(blobs: BlobStore) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    print(json.dumps({name: killed_in(name, Path(sys.argv[1], name)) for name in STEPS}))
+    strides = dict(argument.split("=") for argument in sys.argv[2:])
+    print(json.dumps({name: killed_in(name, Path(sys.argv[1], name), int(strides[name])) for name in strides}))

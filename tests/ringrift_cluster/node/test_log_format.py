@@ -98,7 +98,10 @@ def calls() -> Iterator[tuple[str, ast.Call]]:
     """Each log call of the product, with its place."""
     for room in ROOMS:
         for path in sorted((ROOT / room).rglob("*.py")):
-            for node in ast.walk(ast.parse(path.read_text())):
+            source = path.read_text()
+            if not re.search(r"\blog(ging)?\.\w+\(", source):
+                continue
+            for node in ast.walk(ast.parse(source)):
                 if (
                     isinstance(node, ast.Call)
                     and isinstance(node.func, ast.Attribute)

@@ -9,10 +9,10 @@ import pty
 import re
 import signal
 import socket
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -39,19 +39,9 @@ from ringrift_cluster.protocol.work import NewWork
 from ringrift_cluster.raft.errors import Removed
 from tests.executors.agents import OPTIONS, WAIT, node, program, strays_of
 from tests.ringrift_cluster.mentions import mentions, naming
+from tests.ringrift_cluster.node.patched_node import PatchedNode, hang_in_leadership, hang_on_disk, write_to_terminal
 from tests.support.cluster import NodeProcess, eventually, free_ports
 from tests.support.memory_replica import MemoryReplica
-
-#: a node process with one function of the project replaced by one that hangs
-HANGING = """
-import asyncio, runpy, sys, time
-import executors.agent.agent, ringrift_cluster.node.leadership
-async def hang(*_):
-    await asyncio.sleep(600)
-{patch}
-sys.argv = ["ringrift-node", *sys.argv[1:]]
-runpy.run_module("ringrift_cluster", run_name="__main__")
-"""
 
 
 class StubAgent:
@@ -90,23 +80,28 @@ def lone_voter(folder: Path) -> NodeProcess:
     return NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, folder, "voter", 1)
 
 
-def hanging(voter: NodeProcess, patch: str) -> subprocess.Popen[str]:
-    script = HANGING.format(patch=patch)
-    process = subprocess.Popen(
-        [sys.executable, "-c", script, *voter.command()[3:]], stderr=subprocess.PIPE, text=True, start_new_session=True
-    )
-    eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready", 30.0)
-    return process
+@contextmanager
+def hanging(voter: NodeProcess, patch: Callable[[], None]) -> Iterator[PatchedNode]:
+    hanging_node = PatchedNode(patch, voter.command(), voter.log_path)
+    try:
+        eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready")
+        yield hanging_node
+    finally:
+        hanging_node.kill()
+        hanging_node.wait()
 
 
 def test_an_agent_that_cannot_start_ends_its_node_with_a_sentence(tmp_path: Path) -> None:
     (tmp_path / "ledger.sqlite").write_bytes(b"this is no database " * 400)
     voter = lone_voter(tmp_path)
-    ended = subprocess.run(voter.command(), capture_output=True, text=True, timeout=30, check=False)
-    assert ended.returncode == EXIT_SETUP, ended.stderr
-    assert "Traceback" not in ended.stderr
-    (said,) = [line for line in ended.stderr.splitlines() if line.startswith("ringrift-node:")]
-    assert "ledger.sqlite" in said
+    voter.start()
+    try:
+        assert voter.process.wait(30) == EXIT_SETUP, voter.log
+    finally:
+        voter.kill()
+    assert "Traceback" not in voter.log
+    (message,) = [line for line in voter.log.splitlines() if line.startswith("ringrift-node:")]
+    assert "ledger.sqlite" in message
 
 
 async def test_an_agent_that_fails_at_work_is_followed_by_another_and_its_node_stays(
@@ -235,27 +230,20 @@ def test_a_node_that_waits_to_be_let_in_answers_why(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_hangs_does_not_keep_a_node_from_leaving(tmp_path: Path) -> None:
-    process = hanging(lone_voter(tmp_path), "executors.agent.agent.Agent._close = lambda self: time.sleep(600)")
-    try:
-        process.send_signal(signal.SIGTERM)
-        _, said = process.communicate(timeout=30)
-        assert process.returncode == 0, said
-        assert "event=agent_left_behind" in said
-        assert "event=node_left" in said
-    finally:
-        process.kill()
+    voter = lone_voter(tmp_path)
+    with hanging(voter, hang_on_disk) as hanging_node:
+        hanging_node.send_signal(signal.SIGTERM)
+        assert hanging_node.wait(10) == 0, voter.log
+    assert "event=agent_left_behind" in voter.log
+    assert "event=node_left" in voter.log
 
 
 def test_a_node_that_shall_begin_anew_leaves_that_to_its_service_manager_when_its_disk_hangs(tmp_path: Path) -> None:
     voter = lone_voter(tmp_path)
-    process = hanging(voter, "executors.agent.agent.Agent._close = lambda self: time.sleep(600)")
-    try:
+    with hanging(voter, hang_on_disk) as hanging_node:
         voter.post("/admin/restart", {"reason": "a new release"})
-        _, said = process.communicate(timeout=30)
-        assert process.returncode == EXIT_RESTART, said
-        assert "event=agent_left_behind" in said
-    finally:
-        process.kill()
+        assert hanging_node.wait(30) == EXIT_RESTART, voter.log
+    assert "event=agent_left_behind" in voter.log
 
 
 def test_so_does_one_that_becomes_a_voter_or_ceases_to_be_one(one: Node) -> None:
@@ -294,17 +282,12 @@ def test_a_log_that_cannot_be_set_aside_ends_the_node_with_a_sentence(
 
 
 def test_a_second_signal_while_leaving_ends_the_node_at_once(tmp_path: Path) -> None:
-    process = hanging(lone_voter(tmp_path), "ringrift_cluster.node.leadership.Leadership.stop = hang")
-    try:
-        process.send_signal(signal.SIGTERM)
-        assert process.stderr is not None
-        while "event=node_leaving" not in process.stderr.readline():
-            assert process.poll() is None
-        process.send_signal(signal.SIGINT)
-        process.communicate(timeout=10)
-        assert process.returncode == 128 + signal.SIGINT
-    finally:
-        process.kill()
+    voter = lone_voter(tmp_path)
+    with hanging(voter, hang_in_leadership) as hanging_node:
+        hanging_node.send_signal(signal.SIGTERM)
+        eventually(lambda: "event=node_leaving" in voter.log, "the shutdown to begin")
+        hanging_node.send_signal(signal.SIGINT)
+        assert hanging_node.wait(10) == 128 + signal.SIGINT
 
 
 def test_a_hangup_ends_no_node_at_any_time(tmp_path: Path) -> None:
@@ -397,7 +380,7 @@ def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path
     def ended(*more: str) -> str:
         """What the node says at its end in a terminal, once its job runs."""
         command = [*voter.command(), "--log-level", "error", *more]
-        process = subprocess.Popen(command, stderr=terminal, start_new_session=True)
+        process = PatchedNode(partial(write_to_terminal, os.ttyname(terminal)), command, voter.log_path)
         try:
             eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node", 30.0)
             with Client(voter.url) as client:
@@ -408,8 +391,11 @@ def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path
             assert process.wait(30) == 0
         finally:
             process.kill()
-        os.write(terminal, b"\n")  # so that there is something to read
-        return os.read(screen, 4096).decode()
+        os.write(terminal, b"\0")
+        output = b""
+        while not output.endswith(b"\0"):
+            output += os.read(screen, 4096)
+        return output.decode()
 
     assert mentions(ended(), 1, "--stop-jobs")
     assert strays_of(tmp_path)

@@ -401,14 +401,15 @@ def test_verify_names_what_a_start_refuses(name: str, samples: Samples, tmp_path
     ("sample", "file", "step"),
     [("stopped", "journal.db", 97), ("killed", "journal.db-wal", 997), ("stopped", "journal.mark", 1)],
 )
+@pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long("fuzz"))])
 def test_a_flipped_bit_anywhere_is_named_or_changes_nothing(
-    sample: str, file: str, step: int, samples: Samples, tmp_path: Path
+    sample: str, file: str, step: int, stride: int, samples: Samples, tmp_path: Path
 ) -> None:
     source = getattr(samples, sample)
     size = (source / "raft" / file).stat().st_size
     root = tmp_path / "a"
     named = 0
-    for number, at in enumerate(range(0, size, step)):
+    for number, at in enumerate(range(0, size, step * stride)):
         shutil.rmtree(root, ignore_errors=True)
         shutil.copytree(source, root)
         flip(root / "raft" / file, at, 1 << number % 8)
@@ -419,7 +420,7 @@ def test_a_flipped_bit_anywhere_is_named_or_changes_nothing(
             named += 1
         assert str(root) in said or found == samples.sound, f"byte {at} of {file}: {said}"
     if file != "journal.mark":
-        assert named > 10
+        assert named > 10 // stride
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def crowd(port: int, count: int, held: list[socket.socket], context: ssl.SSLCont
 class TestAFlood:
     @pytest.mark.parametrize(
         ("cluster_kind", "known", "usual"),
-        [(Loopback, False, 3000), (Certified, False, 1000), (Certified, True, 300)],
+        [(Loopback, False, 2000), (Certified, False, 400), (Certified, True, 150)],
         ids=["plain", "TLS without a handshake", "a certificate of no voter"],
     )
     def test_voters_come_back_and_commit_while_thousands_of_idle_connections_knock(

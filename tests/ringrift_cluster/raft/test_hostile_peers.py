@@ -363,9 +363,10 @@ class TestABadVoter:
         assert voter.raft.term == term
         assert voter.node.counters.refusals["term_too_far"] == 1
 
-    def test_one_that_talks_faster_than_it_is_listened_to_is_read_no_faster(self, tmp_path):
+    @pytest.mark.parametrize("frames", [4_000, pytest.param(20_000, marks=pytest.mark.long("fuzz"))])
+    def test_one_that_talks_faster_than_it_is_listened_to_is_read_no_faster(self, tmp_path, frames):
         """Sockets are read between turns and by the same thread: what waits is never more than one reading of each."""
-        frames, payload = 20_000, b"x" * 1000
+        payload = b"x" * 1000
 
         async def story():
             async with Loopback(tmp_path) as cluster:

@@ -34,6 +34,18 @@ async def three_with_work(root: Path) -> tuple[Loopback, int]:
     return cluster, proposed.index
 
 
+@pytest.fixture(scope="module")
+def stopped_cluster(tmp_path_factory: pytest.TempPathFactory) -> tuple[Loopback, int]:
+    return asyncio.run(three_with_work(tmp_path_factory.mktemp("stopped")))
+
+
+@pytest.fixture
+def old_cluster(stopped_cluster: tuple[Loopback, int], tmp_path: Path) -> tuple[Loopback, int]:
+    """Copy the data directories of the stopped cluster to `tmp_path`."""
+    shutil.copytree(stopped_cluster[0].directory, tmp_path, dirs_exist_ok=True)
+    return stopped_cluster
+
+
 async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
     """The new cluster's one voter leads, holds the work, and takes more."""
     async with Loopback(root, name) as alone:
@@ -48,9 +60,10 @@ async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
         assert held.value == {*(f"w{n}" for n in range(20)), "new"}
 
 
+@pytest.mark.usefixtures("old_cluster")
 class TestRecover:
-    async def test_one_of_three_goes_on_with_everything_that_it_had(self, tmp_path):
-        _, last = await three_with_work(tmp_path)
+    async def test_one_of_three_goes_on_with_everything_that_it_had(self, old_cluster, tmp_path):
+        _, last = old_cluster
         found = survivor(tmp_path / "b", "b")
         assert not found.lost
         assert found.machine.index >= last
@@ -61,7 +74,6 @@ class TestRecover:
         assert not verify(tmp_path / "b").damages
 
     async def test_it_grows_back_to_three(self, tmp_path):
-        await three_with_work(tmp_path)
         found = survivor(tmp_path / "b", "b")
         async with Growing(tmp_path, "b") as cluster:
             recover(tmp_path / "b", VoterInfo("b", cluster.voters["b"]), found)
@@ -76,15 +88,14 @@ class TestRecover:
             assert held.value == {*(f"w{n}" for n in range(20)), "new"}
 
     async def test_the_old_files_stay_as_they_were(self, tmp_path):
-        await three_with_work(tmp_path)
         shutil.copytree(tmp_path / "b", tmp_path / "copy")
         begun = recover(tmp_path / "b", B, survivor(tmp_path / "b", "b"))
         kept, copy = Path(begun.kept), tmp_path / "copy" / "raft"
         assert kept.parent == tmp_path / "b"
         assert (kept / "journal.db").read_bytes() == (copy / "journal.db").read_bytes()
 
-    async def test_a_voter_of_the_old_cluster_is_not_let_in(self, tmp_path):
-        cluster, _ = await three_with_work(tmp_path)
+    async def test_a_voter_of_the_old_cluster_is_not_let_in(self, old_cluster, tmp_path):
+        cluster, _ = old_cluster
         begun = recover(tmp_path / "b", B, survivor(tmp_path / "b", "b"))
         async with Loopback(tmp_path, "abc") as mixed:
             mixed.voters = {"b": cluster.voters["b"]}
@@ -99,7 +110,6 @@ class TestRecover:
             assert leader.status().voters == ("b",)
 
     async def test_a_journal_that_lost_its_end_is_used_only_when_that_is_accepted(self, tmp_path):
-        await three_with_work(tmp_path)
         old = tmp_path / "b" / "raft" / "journal.db"
         data = old.read_bytes()
         at = data.rindex(b"w15")
@@ -109,7 +119,6 @@ class TestRecover:
         assert set(found.machine.state.work) == {f"w{n}" for n in range(15)}
 
     async def test_a_directory_of_another_voter_or_of_a_running_node_is_refused(self, tmp_path):
-        await three_with_work(tmp_path)
         found = survivor(tmp_path / "b", "b")
         with pytest.raises(RecoveryRefused, match=naming("b", "--keep")):
             survivor(tmp_path / "b", "a")
@@ -152,8 +161,10 @@ class TestRestore:
 @pytest.mark.parametrize(
     "moved", [1, 2], ids=["before the old files are set aside", "before the new ones take their place"]
 )
-async def test_a_recovery_that_is_killed_between_its_steps_leaves_a_whole_log(tmp_path, monkeypatch, moved):
-    _, last = await three_with_work(tmp_path)
+async def test_a_recovery_that_is_killed_between_its_steps_leaves_a_whole_log(
+    old_cluster, tmp_path, monkeypatch, moved
+):
+    _, last = old_cluster
     data, found = tmp_path / "b", survivor(tmp_path / "b", "b")
     rename, done = Path.rename, []
 

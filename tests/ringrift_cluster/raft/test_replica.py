@@ -209,10 +209,13 @@ async def test_a_minority_says_what_it_cannot_do(tmp_path):
             await cluster.stop(name)
         alone = cluster.running["c"]
         await until(lambda: alone.status().leader_id is None, "it noticed")
-        with pytest.raises(NoLeader):
-            await alone.propose([add("w")])
-        with pytest.raises((Stale, NoLeader)):
-            await alone.read(lambda s: 1, consistency=Consistency.LINEARIZABLE)
+        write, read = await asyncio.gather(
+            alone.propose([add("w")]),
+            alone.read(lambda s: 1, consistency=Consistency.LINEARIZABLE),
+            return_exceptions=True,
+        )
+        assert isinstance(write, NoLeader)
+        assert isinstance(read, Stale | NoLeader)
         assert (await alone.read(lambda s: len(s.work))).value == 0
         assert not alone.status().ready
         assert await alone.wait_for(10**6, 0.05) == alone.status().applied

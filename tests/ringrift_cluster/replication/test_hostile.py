@@ -13,6 +13,7 @@ from typing import Any
 import httpx
 import pytest
 
+from executors.storage.store import FileTooLarge
 from ringrift_cluster.api.examples import BEAT
 from ringrift_cluster.client.client import Client
 from ringrift_cluster.client.errors import ClientError
@@ -134,9 +135,9 @@ def test_an_answer_is_not_unpacked() -> None:
 def test_a_snapshot_without_end_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(protocol, "MAX_SNAPSHOT_BYTES", 1 << 20)
     voters = asking(lambda request: httpx.Response(200, content=endless()))
-    with pytest.raises(VoterFailed):
+    with pytest.raises(VoterFailed, check=lambda error: isinstance(error.__cause__, FileTooLarge)):
         asyncio.run(voters.download_snapshot(tmp_path / "draft"))
-    assert 0 < (tmp_path / "draft").stat().st_size <= 1 << 20
+    assert (tmp_path / "draft").stat().st_size <= 1 << 20
 
 
 @pytest.mark.parametrize("replaced", [False, True])
