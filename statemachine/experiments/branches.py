@@ -45,6 +45,8 @@ from statemachine.work import queue as work_queue
 ENDS = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
 #: From this feature level on, take-overs check that their files still exist and can be undone in sequence.
 CHECKED_LEVEL = 4
+#: From this feature level on, a change that is nested too deeply to decode is refused as invalid.
+NESTING_LEVEL = 4
 
 
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
@@ -99,6 +101,9 @@ def _changed(txn: Txn, spec: BranchSpec) -> str:
     try:
         branch_settings.settings_of(spec.parent, config, spec.changes)
     except ValueError as error:
+        if isinstance(error.__cause__, RecursionError) and txn.cluster.feature_level < NESTING_LEVEL:
+            # Release 0.3.0 fails here with the code `internal`, and the code is part of the replicas' digest.
+            raise error.__cause__ from None
         raise Refused(Code.INVALID, f"branch {spec.branch!r}: {error}") from None
     return branch_settings.changed(config, spec.changes)
 

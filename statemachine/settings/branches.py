@@ -27,9 +27,9 @@ def changed(config: str, changes: Mapping[str, str]) -> str:
     """The text of a config with some fields changed. Raises ValueError with a sentence when one cannot be."""
     try:
         return _changed(config, changes)
-    except RecursionError:
+    except RecursionError as error:
         # The same refusal as from `settings_of` on a replica that has enough stack left to decode the change.
-        raise ValueError(f"setting config/branch: it is nested more than {settings_codec.MAX_DEPTH} deep") from None
+        raise ValueError(f"setting config/branch: it is nested more than {settings_codec.MAX_DEPTH} deep") from error
 
 
 def _changed(config: str, changes: Mapping[str, str]) -> str:

@@ -1,18 +1,33 @@
-"""A deeply nested change of a branch is refused, however much stack the replica has left."""
+"""A deeply nested change of a branch is refused in the same way by every replica."""
 
 from __future__ import annotations
+
+import pytest
 
 from statemachine.commands.branches import BranchSpec, StartBranches
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.errors import Code
+from statemachine.settings.codec import MAX_DEPTH
 from tests.support.state_machine import CONFIG, game_config, given, template
 
 
+def nested(depth: int) -> StartBranches:
+    changes = {"weight": "[" * depth + "]" * depth}
+    return StartBranches((BranchSpec(f"{CONFIG}.deep", CONFIG, "deep", changes, anew=True),))
+
+
 def test_the_refusal_is_the_same_whether_or_not_the_decoder_runs_out_of_stack() -> None:
-    cluster = given(RaiseFeatureLevel(3), template(), game_config())
-    specs = [
-        BranchSpec(f"{CONFIG}.deep", CONFIG, "deep", {"weight": "[" * depth + "]" * depth}, anew=True)
-        for depth in (100, 2_000)
-    ]
-    decodable, too_deep = (cluster.refuses(StartBranches((spec,)), Code.INVALID, "nested") for spec in specs)
+    cluster = given(RaiseFeatureLevel(4), template(), game_config())
+    decodable, too_deep = (cluster.refuses(nested(depth), Code.INVALID, MAX_DEPTH) for depth in (100, 2_000))
     assert decodable == too_deep
+
+
+@pytest.mark.parametrize(("level", "code"), [(3, Code.INTERNAL), (4, Code.INVALID)])
+def test_a_stack_overflow_keeps_the_code_of_release_0_3_0_at_its_level(level: int, code: Code, monkeypatch) -> None:
+    # The depth at which the decoder overflows depends on the Python version.
+    def overflow(*_: object) -> str:
+        raise RecursionError
+
+    cluster = given(RaiseFeatureLevel(level), template(), game_config())
+    monkeypatch.setattr("statemachine.settings.branches._changed", overflow)
+    cluster.refuses(nested(2_000), code)
