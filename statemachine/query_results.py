@@ -23,7 +23,7 @@ class Why(Struct, frozen=True):
 
 class Alarm(Struct, frozen=True):
     """`kind` is `stalled` or `starved` (with the type of work), `dead_letters`, `unserved_champion`, `no_template`,
-    `no_program` (templates that no node can run), `gpu.idle` (GPUs that jobs hold and do not use),
+    `no_program` (templates that no node can run), `idle_gpus` (GPUs that jobs hold and do not use),
     `not_ready` (nodes that are there and take no work), `failed_tests` (candidates without a verdict),
     `rolled_back` (configs whose new champion lost to the one before it), `failing_selfplay` (configs whose selfplay
     always fails), `worse_than_guessing` (configs whose models know less than a constant guess), `not_learning`
