@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
+from itertools import product
 from typing import get_args
 
-import hypothesis
 import msgspec
 import pytest
-from hypothesis import strategies
 
 from statemachine.commands import (
     FEATURE_LEVELS,
@@ -21,6 +20,7 @@ from statemachine.commands import (
     encode_command,
     level_of,
 )
+from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.jobs import CompleteJob, FailJob, ReportJob
 from statemachine.commands.work import AddWork
@@ -80,9 +80,11 @@ def test_names_are_neither_empty_nor_long(name: str):
     refused_at_the_door(item("w1", name), "$.work_type")
 
 
-@hypothesis.given(strategies.text(min_size=1, max_size=8))
-def test_the_law_and_the_pattern_agree_on_names(name: str):
-    assert is_name(name) == bool(re.search(NAME, name))
+def test_the_fast_check_and_the_pattern_agree_on_names():
+    characters = [*map(chr, range(256)), "\u0661", "\u212a", "\u2028", "\U0001f600"]
+    names = [form.format(character) for form, character in product(("{}", "{}a", "a{}", "a{}a"), characters)]
+    names += map("".join, product("aZ0.-\n é", repeat=3))
+    assert [name for name in names if is_name(name) != bool(re.search(NAME, name))] == []
 
 
 def test_the_jobs_and_matches_of_the_longest_work_id_can_still_be_named():
@@ -164,22 +166,22 @@ DEEP = b"\x91" * 60_000 + b"\xc0"
 
 @pytest.mark.parametrize("decode", [decode_command, decode_entry])
 def test_nesting_without_end_is_a_decode_error_like_any_other(decode):
-    with pytest.raises(msgspec.DecodeError, match="nested too deeply"):
+    with pytest.raises(msgspec.DecodeError):
         decode(b"\x82\xa1x" + DEEP if decode is decode_command else b"\x95\x01\x01\x01\x90" + DEEP)
 
 
 def test_a_setting_that_nests_too_deeply_is_refused_on_every_replica_alike():
     deep = '{"x":' + "[" * settings_codec.MAX_DEPTH + "]" * settings_codec.MAX_DEPTH + "}"
-    with pytest.raises(ValueError, match=f"nested more than {settings_codec.MAX_DEPTH} deep"):
+    with pytest.raises(ValueError, match=rf"\b{settings_codec.MAX_DEPTH}\b"):
         settings_codec.decode("timing", deep)
-    with pytest.raises(ValueError, match="unknown field"):
+    with pytest.raises(ValueError, match="`x`"):
         settings_codec.decode("timing", '{"x":' + "[" * 9 + "]" * 9 + "}")
 
 
 def test_a_command_that_the_log_would_not_take_is_found_before_it_is_sent():
     assert command_problem(encode_command(CompleteJob("j", 1, counts={"games": 1}))) == ""
     assert "counts" in command_problem(encode_command(CompleteJob("j", 1, counts={str(i): 1 for i in range(65)})))
-    assert "bytes" in command_problem(
+    assert str(MAX_COMMAND_BYTES) in command_problem(
         encode_command(CompleteJob("j", 1, metrics={str(i): "x" * 4000 for i in range(100)}))
     )
 

@@ -7,10 +7,10 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 import pytest
-from msgspec import Struct
 
 from statemachine.commands import Once, Signed, effect_of
 from statemachine.entries import decode_entry
@@ -27,68 +27,88 @@ from tests.support.shapes import recorded, shapes
 
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "golden").glob("feature-level-*"))
-ENTRIES = 2_000
+ENTRIES = 1_000
+#: Histories are added until they reach everything. What this many cannot reach needs a better maker in `histories`.
+MAX_HISTORIES = 12
+#: every command, table and status that the histories must reach
+GOALS = frozenset(
+    {
+        *(f"command {kind.__name__}" for kind in HANDLERS if kind not in (Once, Signed)),
+        *(f"table {name}" for name in TABLES),
+        *(f"work {status}" for status in WorkStatus),
+        *(f"job {status}" for status in Actual),
+        *(f"model {status}" for status in ModelStatus),
+        "gauntlet running",
+        "gauntlet accepted",
+    }
+)
 
 
-@pytest.fixture(scope="module")
-def log() -> histories.Log:
-    return history(seed=15, entries=ENTRIES)
+class Run(NamedTuple):
+    """A log, the digests of its final state, and the goals that it reached."""
+
+    log: histories.Log
+    digests: dict[str, str | int]
+    reached: set[str]
 
 
-@pytest.fixture(scope="module")
-def expected(log) -> dict[str, str | int]:
-    return digests(replay(log))
-
-
-@pytest.mark.many_cases
-def test_the_log_of_these_tests_has_every_command_and_goes_to_many_places(log):
+def checked_run(log: histories.Log) -> Run:
+    """Apply a log, and check the invariants along the way."""
     machine = StateMachine()
-    seen: dict[str, set[str]] = {"tables": set(), "work": set(), "jobs": set(), "models": set(), "gauntlets": set()}
-    took_effect: set[type[Struct]] = {Once, Signed}
+    reached: set[str] = set()
     for index, term, entry in log:
-        results = machine.apply(index, term, entry)
-        commands = decode_entry(entry).commands
-        took_effect |= {type(effect_of(c)) for c, r in zip(commands, results, strict=True) if isinstance(r, Done)}
+        results = zip(decode_entry(entry).commands, machine.apply(index, term, entry), strict=True)
+        reached |= {f"command {type(effect_of(c)).__name__}" for c, result in results if isinstance(result, Done)}
         state = machine.state
-        if index % 20 == 0:
+        if index % 10 == 0:
+            reached |= {f"table {name}" for name, rows in state.tables.items() if rows}
+            reached |= {f"work {row.status}" for row in state.work.values()}
+            reached |= {f"job {row.actual}" for row in state.jobs.values()}
+            reached |= {f"model {row.status}" for row in state.models.values()}
+            reached |= {f"gauntlet {row.status}" for row in state.gauntlets.values()}
+        if index % 40 == 0:
             check_rows(state)
             check_indexes(state)
-            seen["tables"] |= {name for name, rows in state.tables.items() if rows}
-            seen["work"] |= {w.status for w in state.work.values()}
-            seen["jobs"] |= {j.actual for j in state.jobs.values()}
-            seen["models"] |= {m.status for m in state.models.values()}
-            seen["gauntlets"] |= {g.status for g in state.gauntlets.values()}
-    assert took_effect == set(HANDLERS)
-    assert seen["tables"] == set(TABLES)
-    assert (seen["work"], seen["jobs"], seen["models"]) == (set(WorkStatus), set(Actual), set(ModelStatus))
-    assert {"running", "accepted"} <= seen["gauntlets"]
-    assert machine.internal_errors == 0
+    assert machine.internal_errors == 0, machine.last_internal_error
+    return Run(log, digests(machine), reached)
+
+
+def unreached(runs: list[Run]) -> frozenset[str]:
+    return GOALS.difference(*(run.reached for run in runs))
+
+
+@pytest.fixture(scope="module")
+def runs() -> list[Run]:
+    """Take one seed after another until all goals are reached, because a new command changes every seed's history."""
+    runs: list[Run] = []
+    while unreached(runs) and len(runs) < MAX_HISTORIES:
+        runs.append(checked_run(history(seed=len(runs), entries=ENTRIES)))
+    return runs
 
 
 @pytest.mark.many_cases
-def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapshot(log, expected, tmp_path):
-    file = tmp_path / "log.msgpack"
-    file.write_bytes(msgspec.msgpack.encode(log))
-    assert expected["internal_errors"] == 0
-    runs = [
-        subprocess.Popen(
-            [sys.executable, "-m", "tests.support.histories", "replay", str(file), str(detour)],
-            env={**os.environ, "PYTHONHASHSEED": seed},
+def test_the_logs_of_these_tests_reach_every_command_table_and_status(runs):
+    assert not unreached(runs), "add a maker for these to tests/support/histories.py, at the newest feature level"
+
+
+@pytest.mark.many_cases
+def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapshot(runs, tmp_path):
+    files = [tmp_path / f"{number}.msgpack" for number in range(len(runs))]
+    for file, run in zip(files, runs, strict=True):
+        file.write_bytes(msgspec.msgpack.encode(run.log))
+    for hash_seed, snapshot_at in (("1", 0), ("4294967295", ENTRIES // 2)):
+        output = subprocess.check_output(
+            [sys.executable, "-m", "tests.support.histories", "replay", str(snapshot_at), *files],
+            env={**os.environ, "PYTHONHASHSEED": hash_seed},
             cwd=ROOT,
-            stdout=subprocess.PIPE,
         )
-        for seed, detour in (("1", 0), ("4294967295", ENTRIES // 2))
-    ]
-    for run in runs:
-        out, _ = run.communicate(timeout=120)
-        assert run.returncode == 0
-        assert json.loads(out) == expected
+        assert json.loads(output) == [run.digests for run in runs]
 
 
 @pytest.mark.many_cases
-@pytest.mark.parametrize("at", [1, 2, 777, 1_999])
-def test_the_place_of_the_snapshot_does_not_matter(log, expected, at):
-    assert digests(replay(log, detour_at=at)) == expected
+@pytest.mark.parametrize("at", [1, 2, 777, ENTRIES - 1])
+def test_the_place_of_the_snapshot_does_not_matter(runs, at):
+    assert digests(replay(runs[0].log, detour_at=at)) == runs[0].digests
 
 
 @pytest.mark.parametrize("folder", GOLDEN, ids=lambda p: p.name)
@@ -104,7 +124,14 @@ def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
     assert [folder.name for folder in GOLDEN] in (levels, levels[:-1])
 
 
-@pytest.mark.parametrize("level", range(1, SUPPORTED_FEATURE_LEVEL + 1))
+@pytest.mark.many_cases
+@pytest.mark.parametrize(
+    "level",
+    [
+        *(pytest.param(level, marks=pytest.mark.long("fuzz")) for level in range(1, SUPPORTED_FEATURE_LEVEL)),
+        SUPPORTED_FEATURE_LEVEL,
+    ],
+)
 def test_a_golden_log_is_written_at_its_level_and_replays(level, tmp_path):
     histories.write_golden(level, tmp_path / "log")
     replayed = replay(load(tmp_path / "log" / "log.msgpack"))

@@ -42,7 +42,7 @@ def test_the_log_never_goes_backwards():
     cluster = given()
     entry = encode_entry(1, 0, [])
     for index in (cluster.index, cluster.index - 1, 0):
-        with pytest.raises(Halt, match="backwards"):
+        with pytest.raises(Halt, match=rf"\b{index}\b"):
             cluster.machine.apply(index, 1, entry)
 
 
@@ -55,9 +55,9 @@ def test_the_index_may_skip_entries_that_are_not_the_machines():
 @pytest.mark.parametrize(
     ("entry", "words"),
     [
-        (b"\xc1", "cannot be read"),
-        (b"", "cannot be read"),
-        (msgspec.msgpack.encode([2, 1, 0, []]), "format 2"),
+        (b"\xc1", "MessagePack"),
+        (b"", "truncated"),
+        (msgspec.msgpack.encode([99, 1, 0, []]), "99"),
         (msgspec.msgpack.encode([1, 1, 0, [{"kind": "moon.land"}]]), "moon.land"),
         (msgspec.msgpack.encode([1, 1, 0, [{"kind": "work.add", "work": "", "work_type": "a"}]]), "work"),
         (msgspec.msgpack.encode([1, 1, 0, [{"kind": "work.cancel", "work": ""}]]), "work"),
@@ -66,7 +66,7 @@ def test_the_index_may_skip_entries_that_are_not_the_machines():
 def test_an_entry_of_another_release_stops_the_node_rather_than_diverge(entry, words):
     cluster = given(item("w1"))
     before, chain = rows_digest(cluster.state), cluster.machine.chain
-    with pytest.raises(Halt, match="upgrade") as halted:
+    with pytest.raises(Halt, match=rf"\b{cluster.index + 1}\b") as halted:
         cluster.machine.apply(cluster.index + 1, 1, entry)
     assert words in str(halted.value)
     assert (rows_digest(cluster.state), cluster.machine.chain) == (before, chain)
@@ -79,8 +79,7 @@ def test_a_transition_that_fails_unforeseen_is_dropped_whole_and_the_log_goes_on
 
     cluster = given(item("w1"), item("w2"))
     monkeypatch.setitem(machine.HANDLERS, CancelWork, torn)
-    detail = cluster.refuses(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
-    assert "nothing was changed" in detail
+    cluster.refuses(CancelWork("w1"), Code.INTERNAL, "CancelWork", "KeyError")
     assert cluster.machine.internal_errors == 1
     cluster.refuses(Once("r1", 10_000, CancelWork("w1")), Code.INTERNAL)
     monkeypatch.undo()

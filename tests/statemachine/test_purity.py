@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import sys
+from functools import cache
 from pathlib import Path
 
 import msgspec
@@ -12,6 +13,9 @@ import pytest
 import statemachine
 from statemachine.commands import Effect
 from statemachine.schema import TABLES
+
+# These tests read the source instead of running it, so they add nothing to its coverage.
+pytestmark = pytest.mark.many_cases
 
 ROOT = Path(statemachine.__file__).parent
 #: but the one that only finds modules
@@ -34,13 +38,14 @@ BANNED = {
 BANNED_CALLS = {"open", "print", "input", "id", "hash", "eval", "exec", "globals", "vars", "__import__"}
 
 
-def tree(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(), path.name)
+@cache
+def nodes(path: Path) -> list[ast.AST]:
+    return list(ast.walk(ast.parse(path.read_text(), path.name)))
 
 
 def imported(path: Path) -> set[str]:
     found = set()
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         if isinstance(node, ast.Import):
             found |= {alias.name.partition(".")[0] for alias in node.names}
         elif isinstance(node, ast.ImportFrom):
@@ -58,13 +63,13 @@ def test_a_module_of_the_state_machine_imports_only_pure_things(path: Path):
 
 @pytest.mark.parametrize("path", MODULES, ids=lambda p: p.name)
 def test_a_module_of_the_state_machine_calls_nothing_that_differs_between_processes(path: Path):
-    called = {n.func.id for n in ast.walk(tree(path)) if isinstance(n, ast.Call) and isinstance(n.func, ast.Name)}
+    called = {n.func.id for n in nodes(path) if isinstance(n, ast.Call) and isinstance(n.func, ast.Name)}
     assert not called & BANNED_CALLS
 
 
 @pytest.mark.parametrize("path", [p for p in MODULES if p.name not in FLOAT_MODULES], ids=lambda p: p.name)
 def test_a_module_of_the_state_machine_uses_no_floating_point(path: Path):
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         where = f"{path.name}:{getattr(node, 'lineno', 0)}"
         assert not (isinstance(node, ast.Constant) and isinstance(node.value, float | complex)), where
         assert not (isinstance(node, ast.Name) and node.id == "float"), where
@@ -83,7 +88,7 @@ def makes_a_set(node: ast.expr) -> bool:
 @pytest.mark.parametrize("path", MODULES, ids=lambda p: p.name)
 def test_a_module_of_the_state_machine_never_goes_through_a_set_in_the_order_of_its_hashes(path: Path):
     """A set may be asked what it holds; where its order shows, it is sorted first."""
-    for node in ast.walk(tree(path)):
+    for node in nodes(path):
         loops = [node.iter] if isinstance(node, ast.For | ast.comprehension) else []
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in ("list", "tuple", "iter"):
             loops += node.args

@@ -12,7 +12,14 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    rule,
+    run_state_machine_as_test,
+)
 from msgspec.structs import replace
 
 from statemachine import queries
@@ -571,8 +578,9 @@ class Histories(RuleBasedStateMachine):
 
 
 TestHistories = pytest.mark.many_cases(Histories.TestCase)
-TestHistories.settings = settings(
-    max_examples=40,
-    stateful_step_count=50,
-    suppress_health_check=list(HealthCheck),
-)
+TestHistories.settings = settings(max_examples=25, stateful_step_count=50, suppress_health_check=list(HealthCheck))
+
+
+@pytest.mark.long("fuzz")
+def test_many_more_histories() -> None:
+    run_state_machine_as_test(Histories, settings=settings(TestHistories.settings, max_examples=200))

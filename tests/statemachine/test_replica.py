@@ -7,16 +7,18 @@ from dataclasses import replace
 from statemachine.replica import STALE_VIEW_MS, Configuration, why_no_leader
 from statemachine.types import VoterInfo
 from tests.support.memory_replica import MemoryReplica
+from tests.support.message_values import numbers_in
 
 
 def test_a_read_only_or_lagging_replica_says_that_its_node_should_be_given_nothing() -> None:
     status = MemoryReplica().status()
     assert status.why_unfit == ""
     late = replace(status, contact_age_ms=STALE_VIEW_MS + 1)
-    assert late.why_unfit == "it has not heard of the cluster's leader lately"
-    behind = replace(status, read_only="the cluster is at feature level 2; install the newer release here")
-    assert behind.why_unfit == "the cluster is at feature level 2; install the newer release here"
-    assert replace(behind, halted="its disk is full").why_unfit == "its disk is full"
+    assert late.why_unfit
+    assert replace(late, contact_age_ms=2 * STALE_VIEW_MS).why_unfit == late.why_unfit
+    behind = replace(late, read_only="reason for read-only")
+    assert behind.why_unfit == behind.read_only
+    assert replace(behind, halted="reason for halt").why_unfit == "reason for halt"
 
 
 def test_a_follower_does_not_vote_and_every_other_role_does() -> None:
@@ -37,5 +39,7 @@ def test_a_configuration_knows_its_voters_and_their_majority() -> None:
 
 
 def test_why_there_is_no_leader_names_the_voters_that_are_silent():
-    assert "2 of 3 voters are not heard (b, c)" in why_no_leader(["a", "b", "c"], {"a"})
-    assert "a majority is heard (a, b)" in why_no_leader(["a", "b", "c"], {"a", "b"})
+    voters = ["v-a", "v-b", "v-c"]
+    lost, electing = why_no_leader(voters, {"v-a"}), why_no_leader(voters, {"v-a", "v-b"})
+    assert ([voter for voter in voters if voter in lost], numbers_in(lost)) == (["v-b", "v-c"], [2, 3])
+    assert [voter for voter in voters if voter in electing] == ["v-a", "v-b"]

@@ -31,6 +31,7 @@ def complaint(before: Shapes, now: Shapes) -> str:
     )
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize("folder", sorted(GOLDEN.glob("feature-level-*")), ids=lambda path: path.name)
 def test_a_field_of_a_released_command_row_or_setting_is_neither_new_nor_gone_nor_changed(folder: Path):
     problem = complaint(recorded(folder), shapes(int(folder.name.removeprefix("feature-level-"))))
@@ -49,6 +50,7 @@ def test_a_later_field_of_a_row_is_not_written_while_it_is_not_set(table):
     assert not written, f"{kind.__name__}.{written[0]} must be UNSET by default; {HOW} says why"
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize("level", range(1, SUPPORTED_FEATURE_LEVEL + 1))
 def test_a_release_of_a_level_reads_every_row_of_that_level_whole(level):
     machine = StateMachine()
@@ -91,6 +93,7 @@ def holding(needs: type[Struct]) -> type[Struct]:
     return msgspec.defstruct("AddWork", [("needs", needs)], tag_field="kind", tag="work.add")
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize(
     ("change", "named"),
     [
@@ -116,6 +119,7 @@ def test_a_field_that_does_not_say_its_level_is_named_with_the_page_that_says_ho
     assert HOW in said
 
 
+@pytest.mark.many_cases
 def test_a_field_that_says_its_level_changes_no_earlier_one():
     before, newest = shapes(SUPPORTED_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL + 1
     with (

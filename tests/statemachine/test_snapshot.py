@@ -23,6 +23,7 @@ from statemachine.machine import StateMachine
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, Header, SnapshotDamaged
 from statemachine.types import Dimension, Format, Scope, VoterInfo
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     Cluster,
     bound,
@@ -151,7 +152,7 @@ def test_a_table_larger_than_a_slice_is_written_in_several_frames():
 def test_a_header_is_read_alone():
     data = file_of(busy().machine)
     assert snapshot_format.read_header(io.BytesIO(data)).cluster_id == "c-1"
-    with pytest.raises(SnapshotDamaged, match="start"):
+    with pytest.raises(SnapshotDamaged):
         snapshot_format.read_header(io.BytesIO(b"GIF89a.."))
 
 
@@ -170,28 +171,36 @@ def test_a_file_that_stops_anywhere_is_noticed():
 
 
 def test_a_file_with_something_behind_its_end_is_noticed():
-    assert "checksum" in damage(file_of(given().machine) + b"x")
+    damage(file_of(given().machine) + b"x")
 
 
 def test_a_file_of_another_kind_or_release_says_so():
-    assert "start like a snapshot" in damage(b"RRSNAP2\n" + bytes(100))
-    assert "format 9" in damage(sealed(msgspec.structs.replace(HEAD, format=9), ("end", 0)))
+    damage(b"RRSNAP2\n" + file_of(given().machine).removeprefix(MAGIC))
+    assert mentions(damage(sealed(msgspec.structs.replace(HEAD, format=9), ("end", 0))), 9)
     assert "'treaties'" in damage(sealed(HEAD, ("treaties", []), ("end", 0)))
 
 
 def test_a_file_that_was_written_wrong_is_refused_though_its_checksum_is_right():
-    assert "row of table peers" in damage(sealed(HEAD, ("peers", [["a", {"peer": "a"}]]), ("end", 1)))
-    assert "section" in damage(sealed(HEAD, "peers", ("end", 0)))
-    assert "header" in damage(sealed([1, 2], ("end", 0)))
-    assert "0 rows" in damage(sealed(HEAD, ("end", 3)))
-    assert "its end" in damage(sealed(HEAD, ("end", "many")))
-    assert "no end" in damage(sealed(HEAD))
+    snapshot_format.read(io.BytesIO(sealed(HEAD, ("end", 0))))
+    assert "peers" in damage(sealed(HEAD, ("peers", [["a", {"peer": "a"}]]), ("end", 1)))
     cut = MAGIC + b"\0\0\0\x09short"
-    assert "middle of a frame" in damage(cut + hashlib.sha256(cut).digest())
+    files = (
+        sealed(HEAD, "peers", ("end", 0)),
+        sealed([1, 2], ("end", 0)),
+        sealed(HEAD, ("end", 3)),
+        sealed(HEAD, ("end", "many")),
+        sealed(HEAD),
+        cut + hashlib.sha256(cut).digest(),
+        sealed(HEAD, ("end", 0)) + b"x",
+    )
+    assert len({damage(file) for file in files}) == len(files), "each defect has its own diagnosis"
 
 
 def test_a_header_alone_is_bounded_and_may_be_broken():
-    with pytest.raises(SnapshotDamaged, match="absurd"):
+    with pytest.raises(SnapshotDamaged) as oversized:
         snapshot_format.read_header(io.BytesIO(MAGIC + b"\xff\xff\xff\xff"))
-    with pytest.raises(SnapshotDamaged, match="header"):
+    with pytest.raises(SnapshotDamaged) as truncated:
+        snapshot_format.read_header(io.BytesIO(MAGIC + b"\0\0\0\x09"))
+    assert str(oversized.value) != str(truncated.value), "the length is rejected before the frame is read"
+    with pytest.raises(SnapshotDamaged):
         snapshot_format.read_header(io.BytesIO(MAGIC + b"\0\0\0\x02\xa1\xff"))

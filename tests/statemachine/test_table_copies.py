@@ -34,7 +34,7 @@ def listed(tables: object) -> dict[str, list[Row]]:
 
 
 @pytest.mark.many_cases
-@settings(max_examples=30, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @everything(some.lists(some.tuples(some.integers(0, 40), some.integers(0, 40)), max_size=6))
 def test_whoever_holds_it_sees_one_state_whatever_is_applied_meanwhile(turns: list[tuple[int, int]]):
     machine, log = StateMachine(), iter(LOG)

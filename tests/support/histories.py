@@ -1,7 +1,7 @@
 """A long pseudo-random log of the state machine, the same one for a seed wherever it is made.
 
-python -m tests.support.histories replay LOG      prints the chain and the digest of the dump
-python -m tests.support.histories golden LEVEL    writes the golden log of a feature level, its digests and shapes
+python -m tests.support.histories replay INDEX LOG...  prints each log's digests, restoring a snapshot at INDEX (or 0)
+python -m tests.support.histories golden LEVEL         writes the golden log of a feature level, its digests and shapes
 """
 
 from __future__ import annotations
@@ -124,6 +124,8 @@ def history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Lo
                 commands += [c for maker in makers for c in maker(machine.state, door)]
             if level > 3:
                 commands += [c for maker in _LEVEL_4_MAKERS for c in maker(machine.state, door)]
+        if index > 2 and level > 3:
+            commands = [*commands, *_gauntlet_games(machine.state)]
         entry = encode_entry(term, elapsed, [encode_command(c) for c in commands])
         machine.apply(index, term, entry)
         log.append((index, term, entry))
@@ -442,6 +444,20 @@ def _windows(state: State, rng: random.Random) -> Iterator[Command]:
         yield RemoveArtifacts("a test", (rng.choice(list(state.artifacts)),))
 
 
+def _gauntlet_games(state: State) -> Iterator[Command]:
+    """Play the games of running gauntlets, which the random commands rarely do before a gauntlet is abandoned."""
+    for name, gauntlet in state.gauntlets.items():
+        spec, work = gauntlet.spec, state.work.get(f"games-{name}")
+        if gauntlet.status != "running" or gauntlet.tally:
+            continue
+        if work is None:
+            yield AddWork(f"games-{name}", "evaluation", spec.config, priority=100, gauntlet=name)
+            yield ClaimWork(f"claim-{name}", "judge", ("evaluation",), (spec.config,))
+        elif work.status == "claimed":
+            match = pairs(f"{spec.candidate}@policy-only", spec.opponent, wins=spec.floor_games)
+            yield CompleteJob(work.job, state.jobs[work.job].fence, match=match)
+
+
 def _configs(state: State) -> tuple[str, ...]:
     return (*CONFIGS, *state.branches)
 
@@ -474,7 +490,6 @@ _MAKERS = {
 }  # fmt: skip
 
 
-#: of commands and settings that came with level 2
 def _ratings(state: State, rng: random.Random) -> Iterator[Command]:
     config = rng.choice(CONFIGS)
     yield RecordRating(config, state.index.champions.get(config, digest_of("nothing")), rng.choice((None, 300, 900)))
@@ -495,6 +510,7 @@ def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
     )
 
 
+#: makers of the commands and settings of level 2
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
@@ -539,8 +555,7 @@ def load(path: Path) -> Log:
 def main(arguments: list[str]) -> None:
     verb, what, *more = arguments
     if verb == "replay":
-        detour = int(more[0]) if more else 0
-        print(json.dumps(digests(replay(load(Path(what)), detour))))
+        print(json.dumps([digests(replay(load(Path(file)), int(what))) for file in more]))
     elif verb == "golden":
         write_golden(int(what), GOLDEN / f"feature-level-{what}")
 

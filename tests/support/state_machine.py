@@ -33,6 +33,9 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.types import Beat as Heartbeat
 from statemachine.types import Gpu, Input, MatchResult, Output, PeerFacts, Tally
+from statemachine.work import project_versions
+from statemachine.work.eligibility import item_obstacle, peer_obstacle
+from tests.support.message_values import mentions
 
 CONFIG = "square8_2p"
 TEMPLATE = "run"
@@ -106,16 +109,38 @@ class Cluster:
         assert isinstance(self.last, Done), f"expected it to take effect, but {self.last}"
         return self.last.value
 
-    def refuses(self, step: Step, code: Code, *words: str) -> str:
-        """Apply a step that must be refused with this code, change no row, and name the things in its sentence."""
+    def refuses(self, step: Step, code: Code, *values: str | int) -> str:
+        """Apply a step that must be refused with this code and change no row. Return the message.
+
+        The message must contain `values`: IDs, field names, numbers or commands, never its wording.
+        """
         before = rows_digest(self.state)
         self.when(step)
         assert isinstance(self.last, Rejected), f"expected {code}, but it took effect: {self.last}"
         assert self.last.code == code, self.last
         assert rows_digest(self.state) == before, f"{step} was refused and still changed rows"
-        for word in words:
-            assert word in self.last.detail, f"{word!r} is missing in: {self.last.detail}"
+        for value in values:
+            assert mentions(self.last.detail, value), f"{value!r} is missing in: {self.last.detail}"
         return self.last.detail
+
+    def refuses_placement(self, step: Step, reason: str, *values: str | int) -> None:
+        """Apply a placement that must be refused because of the obstacle with this reason code."""
+        command = step(self) if callable(step) else step
+        assert isinstance(command, PlaceWork)
+        detail = self.refuses(command, Code.INELIGIBLE, *values)
+        state = self.state
+        work = state.work[command.work]
+        obstacle = item_obstacle(work, state.now_ms, state.work.get, state.index.live) or peer_obstacle(
+            state.peers[command.peer],
+            work.spec.work_type,
+            state.needs_of(work.spec),
+            [state.jobs[job] for job in state.index.live_jobs_of(command.peer)],
+            state.limits,
+            project_versions.lacked_of(state, work.spec.template, work.spec.config),
+        )
+        assert obstacle is not None, detail
+        assert obstacle.code == reason, obstacle
+        assert obstacle.detail in detail
 
     def after(self, ms: int, beating: Iterable[str] = ()) -> Cluster:
         """Let cluster time pass in steps of at most 2 s; the peers named in `beating` are heard at each."""

@@ -13,6 +13,7 @@ from statemachine.evaluation.gauntlets import watch_of
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
+from tests.support.message_values import mentions, numbers_in
 from tests.support.state_machine import (
     CONFIG,
     bound,
@@ -39,7 +40,6 @@ def test_items_that_failed_for_good_are_an_alarm() -> None:
     cluster = given(template(), node("a"), item("w", max_attempts=1), bound("w", "a"), started("w"), failed("w"))
     (alarm,) = alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("dead_letters", 1)
-    assert "1 items failed for good" in alarm.sentence
 
 
 def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> None:
@@ -48,14 +48,14 @@ def test_a_config_whose_stages_name_a_template_that_nobody_set_is_an_alarm() -> 
     cluster = given(RaiseFeatureLevel(3), node("trainer"), setting(f"config/{CONFIG}", config))
     (alarm,) = alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_template", 4)
-    assert f"first {CONFIG}: no setting template/mine exists" in alarm.sentence
+    assert mentions(alarm.sentence, CONFIG, "template/mine")
     cluster.do(*trained("m", work_type="initial"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert alarms(cluster.state)[0].count == 3, "it needs no first model any more"
     cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, enabled=False)))
     assert alarms(cluster.state) == ()
     step = Step("export", Stage("export"))
     cluster.do(setting(f"config/{CONFIG}", msgspec.structs.replace(config, steps=(step,))), template("mine"))
-    assert "no setting template/export exists" in alarms(cluster.state)[0].sentence
+    assert "template/export" in alarms(cluster.state)[0].sentence
     cluster.do(template("export"))
     assert alarms(cluster.state) == ()
 
@@ -64,12 +64,12 @@ def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons()
     cluster = given(*(node(name, not_ready="low disk") for name in "abcd"), node("e"))
     (alarm,) = alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
-    assert alarm.sentence == "4 nodes take no work: a: low disk; b: low disk; c: low disk; and 1 more"
+    assert (alarm.sentence.count("low disk"), numbers_in(alarm.sentence)) == (3, [4, 1])
 
 
 def test_a_node_that_takes_work_again_or_is_gone_is_none() -> None:
     cluster = given(node("a", not_ready="low disk"), node("b"))
-    assert alarms(cluster.state)[0].sentence == "1 node takes no work: a: low disk"
+    assert [(alarm.kind, alarm.count) for alarm in alarms(cluster.state)] == [("not_ready", 1)]
     assert alarms(cluster.after(st.Timing().dead_after_ms, beating=("b",)).state) == ()
     cluster = given(node("a", not_ready="low disk"), node("a"))
     assert alarms(cluster.state) == ()

@@ -15,6 +15,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
+from tests.support.message_values import words_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -152,7 +153,7 @@ def test_a_repeated_evaluation_is_compared_and_counts_nowhere(wins, losses, verd
     assert (standing.matches, cluster.state.totals[CONFIG].evaluation_games) == (1, 200)
     told = [one.sentence for one in alarms(cluster.state) if one.kind == "differing_audits"]
     assert len(told) == (verdict == "different")
-    assert all("of a, repeated on b" in text for text in told)
+    assert all(found.repeated_by in words_in(text) for text in told)
     assert cluster.restored().state.index.audits == cluster.state.index.audits
     cluster.do(VoidNodeMatches("a", "it is the wrong one"))
     assert list(deviations.audits(cluster.state)) == []

@@ -6,6 +6,7 @@ from statemachine.alarms.current import alarms
 from statemachine.alarms.failing import IN_A_ROW, LONGEST_PAUSE_MS, PAUSE_MS, failing_selfplay
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
+from tests.support.message_values import mentions, numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -63,15 +64,13 @@ def test_the_pause_doubles_with_each_failure_up_to_a_limit() -> None:
 def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     cluster = hopeless()
     (alarm,) = [alarm for alarm in alarms(cluster.state) if alarm.kind == "failing_selfplay"]
-    assert alarm.sentence == (
-        f"the selfplay of 1 config always fails, first {CONFIG}: its last 3 items failed, so the next one is made in "
-        f"10 min, or when the settings change; selfplay-{CONFIG}-c: all 1 attempts "
-        "failed; the last one said: no such flag"
-    )
+    assert mentions(alarm.sentence, 3, 10, f"selfplay-{CONFIG}-c", "no such flag")
     cluster.after(PAUSE_MS)
     found = failing_selfplay(cluster.state, CONFIG)
     assert found is not None
-    assert "the next one is the only one for now" in found.sentence(cluster.state.now_ms)
+    assert found.retry_at_ms <= cluster.now_ms
+    assert mentions(found.sentence(cluster.now_ms), found.work, found.reason)
+    assert numbers_in(found.outlook(cluster.now_ms)) == [3], "no waiting time is given"
 
 
 def test_games_a_changed_setting_and_a_retry_end_it() -> None:

@@ -19,6 +19,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.query_results import Alarm
 from statemachine.types import Evidence
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -78,7 +79,7 @@ def test_models_that_know_less_than_a_constant_guess_are_an_alarm_with_their_los
     train(cluster, "last", worse)
     alarm = found(cluster)["worse_than_guessing"]
     assert alarm.count == 1
-    assert f"first {CONFIG}: loss 0.7204 against 0.6931" in alarm.sentence
+    assert mentions(alarm.sentence, CONFIG, "0.7204", "0.6931")
     assert "training.window_games" in alarm.sentence
     train(cluster, "better", LEARNT)
     assert found(cluster) == {}
@@ -104,7 +105,7 @@ def test_losses_that_stay_at_a_constant_guess_are_an_alarm() -> None:
     assert found(learning(*[flat] * (FLAT_IN_A_ROW - 1))) == {}
     alarm = found(learning(*[flat] * FLAT_IN_A_ROW))["not_learning"]
     assert [reason.code for reason in alarm.reasons] == ["flat"]
-    assert f"1 config learns nothing, first {CONFIG}: in the last 5 trainings" in alarm.sentence
+    assert mentions(alarm.sentence, CONFIG, FLAT_IN_A_ROW)
     policy_learns = {**flat, "validation_policy_loss": "1.5"}
     assert found(learning(*[policy_learns] * FLAT_IN_A_ROW)) == {}
 
@@ -112,7 +113,7 @@ def test_losses_that_stay_at_a_constant_guess_are_an_alarm() -> None:
 def test_a_score_head_of_which_most_is_dead_is_an_alarm() -> None:
     (reason,) = found(learning({**LEARNT, "dead_units": "30 of 32"}))["not_learning"].reasons
     assert (reason.code, reason.count) == ("dead_units", 30)
-    assert "30 of 32 units" in reason.detail
+    assert mentions(reason.detail, 30, 32)
 
 
 def test_candidates_that_are_all_rejected_are_an_alarm_until_one_is_champion() -> None:
@@ -137,7 +138,7 @@ def test_a_config_that_has_not_trained_for_much_longer_than_usual_is_an_alarm() 
     cluster.after(MINUTE_MS)
     (reason,) = found(cluster)["not_learning"].reasons
     assert reason.code == "idle"
-    assert "no model was trained for 150 min" in reason.detail
+    assert mentions(reason.detail, 150)
     cluster.do(PauseCluster(True, "a test"))
     assert found(cluster) == {}
 

@@ -13,6 +13,7 @@ from statemachine.errors import Code
 from statemachine.query_results import File, Manifest, Share
 from statemachine.schema.artifacts import STORE
 from statemachine.types import Evidence, Input, PeerFacts
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     CONFIG,
     claimed,
@@ -75,17 +76,20 @@ def test_a_champion_that_no_live_node_can_deliver_is_named_and_items_that_read_i
     cluster.do(AddHolder(M, "a"))
     cluster.do(item("w1", inputs=(Input("model", M), Input("notes", digest_of("of nobody")))))
     assert alarms(cluster.state) == ()
-    assert Reasons(cluster.state).of_item(cluster.state.work["w1"]).sentence == "it starts on a in a moment"
+    ready = Reasons(cluster.state).of_item(cluster.state.work["w1"])
+    assert "input_unserved" not in [reason.code for reason in ready.reasons]
     cluster.after(200_000, beating=("b",))
     (lost,) = alarms(cluster.state)
     assert (lost.kind, lost.count) == ("unserved_champion", 1)
-    for word in (M[:12], CONFIG, "holders (a)", "promote another model"):
-        assert word in lost.sentence
+    assert mentions(lost.sentence, M[:12], CONFIG)
+    assert "rollback" not in lost.sentence, "there is no earlier champion"
     why = Reasons(cluster.state).of_item(cluster.state.work["w1"])
     assert why.reasons[0].code == "input_unserved"
     assert M[:12] in why.sentence
     cluster.do(DropHolder(M, "a"))
-    assert "it has no holder" in alarms(cluster.state)[0].sentence
+    (unheld,) = alarms(cluster.state)
+    assert unheld.kind == "unserved_champion"
+    assert unheld.sentence != lost.sentence
     cluster.do(AddHolder(M, S3))
     assert alarms(cluster.state), "nobody who is there has access to the store"
     cluster.do(node("c", labels=(S3,)))

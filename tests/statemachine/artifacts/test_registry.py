@@ -79,7 +79,7 @@ def test_a_model_that_is_brought_is_a_candidate_of_its_config():
 
 def test_a_model_that_is_brought_names_the_one_config_it_plays():
     cluster = given(RegisterArtifact(X, 500, "model", CONFIG, "a"))
-    cluster.refuses(RegisterArtifact(digest_of("y"), 500, "model", "", "a"), Code.INVALID, "names no config")
+    cluster.refuses(RegisterArtifact(digest_of("y"), 500, "model", "", "a"), Code.INVALID, digest_of("y")[:12])
     cluster.refuses(RegisterArtifact(X, 500, "model", "hex8_3p", "a"), Code.CONFLICT, "hex8_3p", CONFIG)
 
 
@@ -162,7 +162,7 @@ def test_a_file_is_forgotten_once():
 def test_a_file_that_an_open_item_reads_is_kept():
     cluster = made("w1")
     cluster.do(item("t1", "training", inputs=(Input("games", X),)))
-    cluster.refuses(ForgetArtifact(X), Code.CONFLICT, X, "1 open")
+    cluster.refuses(ForgetArtifact(X), Code.CONFLICT, X, 1)
     cluster.do(claimed("c1"))
     cluster.refuses(ForgetArtifact(X), Code.CONFLICT, X)
     cluster.do(completed("t1", counts={}, outputs=(games_file("y", 1), model_file("m"))))
@@ -186,11 +186,11 @@ def test_the_latest_former_champions_are_kept_and_one_that_was_forgotten_does_no
         cluster.do(PromoteModel(CONFIG, digest_of(name), digest_of(before) if before else "", evidence))
         cluster.after(1_000)
     cluster.refuses(ForgetArtifact(digest_of("m4")), Code.CONFLICT, "champion")
-    cluster.refuses(ForgetArtifact(digest_of("m1")), Code.CONFLICT, "is a model and former")
+    cluster.refuses(ForgetArtifact(digest_of("m1")), Code.CONFLICT, "former")
     cluster.do(setting("retention", Retention(former_models=2)), ForgetArtifact(digest_of("m1")))
-    cluster.refuses(ForgetArtifact(digest_of("m2")), Code.CONFLICT, "is a model and former")
+    cluster.refuses(ForgetArtifact(digest_of("m2")), Code.CONFLICT, "former")
     back = RollbackModel(CONFIG, digest_of("m1"), digest_of("m4"), "worse")
-    cluster.refuses(back, Code.CONFLICT, "was forgotten")
+    cluster.refuses(back, Code.CONFLICT, back.model[:12])
     cluster.do(replace(back, model=digest_of("m2")))
 
 
@@ -212,14 +212,14 @@ def test_of_two_nodes_that_release_the_last_two_copies_at_once_the_log_keeps_one
     first, second = cluster.apply(ReleaseHolder(X, "b"), ReleaseHolder(X, "a"))
     assert isinstance(first, Done)
     assert isinstance(second, Rejected)
-    assert "last good copy" in second.detail
+    assert second.code == Code.CONFLICT
     assert cluster.state.artifacts[X].holders == ("a",)
 
 
 def test_a_copy_on_a_dead_a_drained_or_a_doubted_node_is_none_to_rely_on():
     cluster = stored(("a", ""), ("b", ""))
     cluster.do(DoubtHolder(X, "b", "c"))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, "a", "last")
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.do(AddHolder(X, "b"), DrainPeer("b", True))
     cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.do(DrainPeer("b", False))
@@ -232,23 +232,23 @@ def test_a_copy_on_a_node_that_does_not_answer_lets_nobody_delete_another():
     cluster = stored(("a", ""), ("b", ""))
     cluster.after(60_000, beating=("a",))
     assert cluster.state.peers["b"].status == "suspect"
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, "a", "last")
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.after(2_000, beating=("a", "b"))
     assert cluster.do(ReleaseHolder(X, "a")) is True
 
 
 def test_a_storage_node_keeps_what_is_wanted_there():
     cluster = stored(("a", "storage"), ("b", "storage"), ("c", ""), holders="ac")
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, "0 storage nodes", "1 are wanted")
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, 0, 1)
     cluster.do(AddHolder(X, "b"), ReleaseHolder(X, "a"))
     cluster.do(AddHolder(X, "a"), ChangeSetting("artifacts", '{"copies": {"games": 2}}'))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, "2 are wanted")
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X, 2)
 
 
 def test_a_copy_in_an_object_store_allows_a_release_and_counts_as_a_lasting_one():
     cluster = stored(("a", ""), holders="a")
     cluster.do(AddHolder(X, "store:bucket"), DoubtHolder(X, "store:bucket", "a"))
-    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, "last good copy")
+    cluster.refuses(ReleaseHolder(X, "a"), Code.CONFLICT, X)
     cluster.do(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))
     cluster = stored(("a", "storage"), holders="a")
     cluster.do(AddHolder(X, "store:bucket"), ReleaseHolder(X, "a"))

@@ -10,7 +10,7 @@ from statemachine.cluster.control import MAX_STEP_MS, unknown_setting
 from statemachine.commands import Once
 from statemachine.commands.cluster import ChangeSetting, ConfigureVoters, PauseCluster, RaiseFeatureLevel
 from statemachine.commands.work import CancelWork, ClaimWork
-from statemachine.errors import Code, Done, Rejected
+from statemachine.errors import Code, Done
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import VoterInfo
@@ -22,7 +22,6 @@ from tests.support.state_machine import (
     game_config,
     given,
     node,
-    rows_digest,
     setting,
 )
 
@@ -96,14 +95,14 @@ def test_the_feature_level_only_rises():
 
 def test_the_feature_level_waits_for_every_node_that_may_come_back():
     cluster = given(node("old", release="1.0"), node("new", feature_level=2))
-    cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'old' (release 1.0, level 1)", "level 2")
+    cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'old'", "1.0", 2)
     cluster.do(node("old", incarnation=2, feature_level=2))
     assert cluster.do(RaiseFeatureLevel(2)) == 2
 
 
 def test_of_many_nodes_that_hold_the_feature_level_back_some_are_named():
     cluster = given(*(node(f"n{n:02}") for n in range(12)))
-    told = cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", "and 2 more")
+    told = cluster.refuses(RaiseFeatureLevel(2), Code.CONFLICT, "'n00'", "'n09'", 2)
     assert "'n10'" not in told
 
 
@@ -169,22 +168,22 @@ def test_two_operators_do_not_overwrite_each_other_unseen():
 @pytest.mark.parametrize(
     ("name", "value", "word"),
     [
-        ("timeout", "{}", "settings are timing"),
+        ("timeout", "{}", "timing"),
         ("config", "{}", "config/NAME"),
         ("timing/fast", "{}", "'timing/fast'"),
         ("template/", "{}", "'template/'"),
-        ("timing", "{", "setting timing"),
+        ("timing", "{", "timing"),
         ("timing", '{"heartbeat_ms": 0}', "heartbeat_ms"),
         ("timing", '{"peer_timeout": 90}', "peer_timeout"),
-        ("timing", '{"heartbeat_ms": 30000}', "at least two heartbeats"),
-        ("timing", '{"dead_after_ms": 45000}', "longer than suspect_after_ms"),
-        ("timing", '{"lease_ms": {"default": 44999}, "grace_ms": 1000}', "at least three heartbeats"),
-        ("timing", '{"lease_ms": {"training": 900000}, "grace_ms": 295000}', "longer than grace_ms"),
+        ("timing", '{"heartbeat_ms": 30000}', "suspect_after_ms"),
+        ("timing", '{"dead_after_ms": 45000}', "dead_after_ms"),
+        ("timing", '{"lease_ms": {"default": 44999}, "grace_ms": 1000}', "lease"),
+        ("timing", '{"lease_ms": {"training": 900000}, "grace_ms": 295000}', "grace_ms"),
         ("controller/placement", '{"enabled": 1}', "enabled"),
         ("template/run", '{"argv": []}', "argv"),
         ("host/x", '{"gateway": "a", "address": "h"}', "user"),
-        (f"config/{'x' * 33}", "{}", "items are named after it"),
-        ("timing", "", "setting timing"),
+        (f"config/{'x' * 33}", "{}", 32),
+        ("timing", "", "timing"),
     ],
 )
 def test_a_bad_value_is_refused_at_the_door_with_the_settings_name(name, value, word):
@@ -196,7 +195,7 @@ def test_a_gate_whose_cap_is_below_its_floor_is_refused():
     config = cluster.state.config("square8_2p")
     assert config is not None
     bad = replace(config, gate=replace(config.gate, floor_games=10, cap_games=9))
-    cluster.refuses(setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor")
+    cluster.refuses(setting("config/square8_2p", bad), Code.INVALID, "config/square8_2p", "floor_games")
 
 
 def test_a_lease_without_an_entry_of_its_own_is_the_default():
@@ -214,7 +213,7 @@ def test_a_config_whose_selfplay_would_stop_before_the_next_training_is_refused(
         return setting("config/hex8_2p", GameConfig(stage, selfplay, training, Gate(stage)))
 
     cluster = given(bounded(0), bounded(1_000))
-    cluster.refuses(bounded(999), Code.INVALID, "hex8_2p", "no training would ever begin")
+    cluster.refuses(bounded(999), Code.INVALID, "hex8_2p", "ahead_games")
 
 
 def test_keyed_settings_are_found_by_their_key():
@@ -242,7 +241,7 @@ def test_machines_are_found_by_name_however_long_it_is():
 
 def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
     cluster = given(setting("controller/judge", st.Controller()))
-    cluster.refuses(ChangeSetting("machine/a", ""), Code.INVALID, "no setting")
+    cluster.refuses(ChangeSetting("machine/a", ""), Code.INVALID, "machine/a")
     cluster.do(RaiseFeatureLevel(2), setting("machine/a", st.Machine()))
     cluster.refuses(ChangeSetting("machine/a", "", expected_version=2), Code.CONFLICT, "'machine/a'")
     assert cluster.do(ChangeSetting("machine/a", "", expected_version=1, by="ann")) == {"version": 0}
@@ -268,7 +267,7 @@ def test_autoscaling_is_off_until_somebody_turns_it_on():
     assert not cluster.state.autoscaling.enabled
     cluster.do(setting("autoscaling", st.Autoscaling(enabled=True, max_nodes=5)))
     assert cluster.state.autoscaling.max_nodes == 5
-    cluster.refuses(ChangeSetting("autoscaling", '{"min_nodes": 51}'), Code.INVALID, "below min_nodes")
+    cluster.refuses(ChangeSetting("autoscaling", '{"min_nodes": 51}'), Code.INVALID, "min_nodes", "max_nodes")
 
 
 def test_a_changed_timeout_applies_to_peers_that_are_silent_already():
@@ -324,7 +323,7 @@ def test_a_request_is_forgotten_at_its_expiry_and_refused_from_then_on():
 
 def test_the_memory_for_requests_is_bounded():
     cluster = given(setting("limits", st.Limits(requests=1)), claimable("w1"), once(CancelWork("w1")))
-    cluster.refuses(once(CancelWork("w1"), "r2"), Code.LIMIT, "1 request ids")
+    cluster.refuses(once(CancelWork("w1"), "r2"), Code.LIMIT, 1)
     assert cluster.do(once(CancelWork("w1"))) == "cancelled"
 
 
@@ -336,12 +335,8 @@ def test_a_result_and_its_memory_are_one_step_even_within_one_entry():
     assert list(cluster.state.work) == ["w1"]
 
 
-def test_a_refusal_names_what_happened_to_whom_and_what_to_do():
-    cluster = given()
-    before = rows_digest(cluster.state)
-    cluster.apply(CancelWork("w1"))
-    assert cluster.last == Rejected("not_found", "no work item 'w1' is known")
-    assert rows_digest(cluster.state) == before
+def test_a_refusal_names_the_missing_row_and_changes_nothing():
+    given().refuses(CancelWork("w1"), Code.NOT_FOUND, "w1")
 
 
 def test_a_template_that_names_exit_codes_is_written_with_all_its_fields():

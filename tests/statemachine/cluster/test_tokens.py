@@ -39,17 +39,17 @@ def test_the_same_token_again_is_no_second_one_and_another_under_its_name_is_ref
     cluster.after(4_000)
     assert cluster.do(token(expires_in_ms=60_000)) == {"name": "ops", "expires_at_ms": first.expires_at_ms}
     assert cluster.state.tokens["ops"] == first
-    cluster.refuses(token(sha256=SECRET), Code.CONFLICT, "'ops'", "revoke it first")
-    cluster.refuses(token("two", sha256=digest_of("ops")), Code.CONFLICT, "'two'", "draw a new one")
+    cluster.refuses(token(sha256=SECRET), Code.CONFLICT, "'ops'")
+    cluster.refuses(token("two", sha256=digest_of("ops")), Code.CONFLICT, "'two'")
 
 
 @pytest.mark.parametrize(
     ("command", "words"),
     [
-        (token("root"), ("'root'", "another name")),
-        (token("n", Scope.NODE), ("'n'", "bound to a node")),
-        (token("n", Scope.READ, peer="a"), ("'n'", "bound to a node")),
-        (token("n", Scope.ADMIN, uses=1), ("'n'", "counts its uses")),
+        (token("root"), ("'root'",)),
+        (token("n", Scope.NODE), ("'n'", "node")),
+        (token("n", Scope.READ, peer="a"), ("'n'", "node")),
+        (token("n", Scope.ADMIN, uses=1), ("'n'", "join")),
     ],
 )
 def test_a_token_that_means_nothing_is_refused(command: CreateToken, words: tuple[str, ...]):
@@ -64,10 +64,10 @@ def test_the_number_of_tokens_is_bounded():
 def test_a_revoked_token_is_over_at_once_and_its_name_is_free_again():
     cluster = given(token())
     assert cluster.do(RevokeToken("ops", "leaked")) is True
-    assert cluster.state.tokens["ops"].ended == "revoked: leaked"
+    assert cluster.state.tokens["ops"].ended.endswith("leaked")
     assert cluster.do(RevokeToken("ops")) is False
     assert cluster.events("TokenEnded") == ["ops"]
-    cluster.refuses(token(), Code.CONFLICT, "draw a new one")
+    cluster.refuses(token(), Code.CONFLICT, "'ops'")
     cluster.do(token(sha256=SECRET))
     assert list(cluster.state.index.tokens) == [SECRET]
     cluster.refuses(RevokeToken("none"), Code.NOT_FOUND, "'none'")
@@ -92,20 +92,20 @@ def test_a_join_token_buys_a_node_its_own_token_once():
     assert (row.scope, row.peer, row.bought_with) == (Scope.NODE, "gpu-1", "welcome")
     assert cluster.do(RedeemToken("welcome", "gpu-1", SECRET)) == {"name": "node:gpu-1", "expires_at_ms": 0}
     assert cluster.state.tokens["welcome"].used == 1
-    cluster.refuses(RedeemToken("welcome", "gpu-1", digest_of("x")), Code.CONFLICT, "'node:gpu-1'", "revokes")
-    cluster.refuses(RedeemToken("welcome", "gpu-2", digest_of("x")), Code.ILLEGAL_TRANSITION, "'welcome'", "1 nodes")
+    cluster.refuses(RedeemToken("welcome", "gpu-1", digest_of("x")), Code.CONFLICT, "'node:gpu-1'")
+    cluster.refuses(RedeemToken("welcome", "gpu-2", digest_of("x")), Code.ILLEGAL_TRANSITION, "'welcome'", 1)
 
 
 def test_a_revoked_node_may_join_anew_with_another_secret():
     cluster = given(join_token(), RedeemToken("welcome", "gpu-1", SECRET), RevokeToken("node:gpu-1"))
-    cluster.refuses(RedeemToken("welcome", "gpu-1", SECRET), Code.CONFLICT, "draw a new one")
+    cluster.refuses(RedeemToken("welcome", "gpu-1", SECRET), Code.CONFLICT, "'node:gpu-1'")
     cluster.do(RedeemToken("welcome", "gpu-1", digest_of("fresh")))
     assert cluster.state.tokens["node:gpu-1"].ended == ""
 
 
 def test_only_a_good_join_token_lets_a_node_in():
     cluster = given(token(), join_token(), RevokeToken("welcome", "enough"))
-    cluster.refuses(RedeemToken("ops", "gpu-1", SECRET), Code.ILLEGAL_TRANSITION, "'ops'", "no join token")
+    cluster.refuses(RedeemToken("ops", "gpu-1", SECRET), Code.ILLEGAL_TRANSITION, "'ops'")
     cluster.refuses(RedeemToken("welcome", "gpu-1", SECRET), Code.ILLEGAL_TRANSITION, "'welcome'", "enough")
     cluster.refuses(RedeemToken("none", "gpu-1", SECRET), Code.NOT_FOUND, "'none'")
 
@@ -126,7 +126,8 @@ def test_a_removed_node_is_shut_out_with_its_tokens_and_a_forgotten_one_is_not()
     cluster.after(cluster.state.timing.suspect_after_ms)
     cluster.do(RemovePeer("a"))
     tokens = cluster.state.tokens
-    assert (tokens["x"].ended, tokens["y"].ended) == ("node a was removed", "revoked")
+    assert tokens["x"].ended not in ("", "revoked")
+    assert tokens["y"].ended == "revoked"
     assert [tokens[name].ended for name in ("z", "w", "ops")] == ["", "", ""]
 
 

@@ -14,6 +14,7 @@ from statemachine.evaluation.progress import next_meetings, read
 from statemachine.evaluation.samples import Sample, sample_of
 from statemachine.schema.plans import Forfeit
 from statemachine.types import Format, MatchResult, Tally
+from tests.support.message_values import mentions
 from tests.support.plans import count, plan, result
 
 SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
@@ -76,31 +77,29 @@ def test_a_fixed_test_plays_its_games_and_names_a_winner_when_the_interval_allow
     assert next_meetings(row, sums) == []
     even, even_sums = plan(Format.FIXED, 2, games=100), {}
     count(even_sums, "test", result("p000", "p001", 52, 48))
-    assert (read(even, even_sums).winner, read(even, even_sums).meetings[0].note) == (
-        "",
-        "no difference is found in that many games",
-    )
+    assert (read(even, even_sums).over, read(even, even_sums).winner) == (True, "")
+    assert read(even, even_sums).meetings[0].note
     count(even_sums, "test", result("p000", "p001", 80, 10))
     assert read(even, even_sums).winner == "p000"
 
 
 @pytest.mark.parametrize(
-    ("won", "lost", "over", "winner", "said"),
+    ("won", "lost", "over", "winner", "figures"),
     [
-        (20, 0, False, "", "judged after 40"),
-        (40, 10, True, "p000", ""),
-        (10, 40, True, "p001", ""),
-        (26, 24, False, "", "open after 50 games, 400 at most"),
-        (150, 150, True, "", "neither is stronger by 100 Elo"),
-        (226, 174, True, "", "nothing is decided after 400 games"),
+        (20, 0, False, "", [40]),
+        (40, 10, True, "p000", []),
+        (10, 40, True, "p001", []),
+        (26, 24, False, "", [50, 400]),
+        (150, 150, True, "", [100]),
+        (226, 174, True, "", [400]),
     ],
 )
-def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, winner: str, said: str):
+def test_a_sequential_test_ends_when_it_knows(won: int, lost: int, over: bool, winner: str, figures: list[int]):
     sums = {}
     count(sums, "test", result("p000", "p001", won, lost))
     reading = read(SEQUENTIAL, sums)
     assert (reading.over, reading.winner) == (over, winner)
-    assert said in reading.meetings[0].note
+    assert mentions(reading.meetings[0].note, *figures)
     assert bool(next_meetings(SEQUENTIAL, sums)) is not over
 
 

@@ -39,6 +39,7 @@ from statemachine.evaluation.elo import (
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
 from statemachine.types import Evidence, Tally
+from tests.support.message_values import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -379,6 +380,7 @@ def test_the_next_games_are_those_that_tell_most_about_all():
     assert most_telling(table(*met[1:]).standings, ladder[1:3], 40) == (ladder[1], ladder[2]), "none is pinned"
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize("step", [30, 80])
 def test_games_that_tell_most_make_a_ladder_more_certain_than_games_of_the_newest(step):
     def errors(chosen: bool) -> float:
@@ -424,7 +426,8 @@ def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
     assert target_reached(cluster.state, CONFIG) == "", "no games tie it to a baseline"
     cluster.do(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
-    assert target_reached(cluster.state, CONFIG).startswith("its champion is rated 7")
+    rating, target = numbers_in(target_reached(cluster.state, CONFIG))
+    assert (rating // 100, target) == (7, 600)
     cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
     assert target_reached(cluster.state, CONFIG) == ""
 

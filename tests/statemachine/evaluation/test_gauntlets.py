@@ -66,13 +66,13 @@ def test_a_candidate_is_a_known_model_of_the_config_and_not_its_own_opponent():
     cluster = given(*trained("new"))
     cluster.refuses(replace(START, candidate=digest_of("ghost")), Code.NOT_FOUND)
     cluster.refuses(replace(START, config="hex8_3p"), Code.INVALID, "hex8_3p", CONFIG)
-    cluster.refuses(replace(START, opponent=NEW), Code.INVALID, "itself")
+    cluster.refuses(replace(START, opponent=NEW), Code.INVALID, START.candidate[:12])
 
 
 def test_a_test_that_could_decide_nothing_is_refused():
     cluster = given(*trained("old"), *trained("new"))
     cluster.refuses(replace(START, elo0=70, elo1=70), Code.INVALID, "elo1")
-    cluster.refuses(replace(START, cap_games=9), Code.INVALID, "floor")
+    cluster.refuses(replace(START, cap_games=9), Code.INVALID, "'g'")
 
 
 def test_games_are_added_from_the_candidates_side_whoever_was_named_first():
@@ -135,13 +135,13 @@ def test_a_match_that_no_gauntlet_counted_is_not_taken_out_of_a_later_one():
 
 @pytest.mark.parametrize("word", ["accepted", "rejected", "inconclusive"])
 def test_zero_games_are_no_verdict(word):
-    gauntlet().refuses(verdict(word), Code.EVIDENCE, "0 games", "floor of 10")
+    gauntlet().refuses(verdict(word), Code.EVIDENCE, 0, 10)
 
 
 def test_a_verdict_made_from_other_games_than_the_table_holds_is_refused():
     cluster = played(gauntlet(), "e1", pairs(NEW, OLD, wins=10))
     for games, groups in ((18, 10), (20, 9), (22, 11), (0, 0)):
-        cluster.refuses(verdict("accepted", games, groups), Code.EVIDENCE, f"{games} games", "20")
+        cluster.refuses(verdict("accepted", games, groups), Code.EVIDENCE, games, 20)
 
 
 @pytest.mark.parametrize(("llr", "upper"), [(2_943, 2_944), (0, 0), (-1, -2)])
@@ -284,7 +284,7 @@ def test_an_undecided_test_goes_on_with_what_it_has_played():
     cluster.refuses(ResumeGauntlet("g9", 40), Code.NOT_FOUND, "'g9'")
     assert cluster.do(ResumeGauntlet("g", 40)) is False, "it has not ended"
     cluster.do(verdict("inconclusive", 20, 10))
-    cluster.refuses(ResumeGauntlet("g", 20), Code.INVALID, "'g'", "20 games")
+    cluster.refuses(ResumeGauntlet("g", 20), Code.INVALID, "'g'", 20)
     assert cluster.do(ResumeGauntlet("g", 40)) is True
     row = played(cluster, "e2", pairs(NEW, OLD, wins=5)).state.gauntlets["g"]
     assert (row.status, row.spec.cap_games, row.evidence, sum(t.games for t in row.tally)) == ("running", 40, None, 30)

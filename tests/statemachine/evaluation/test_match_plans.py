@@ -55,11 +55,11 @@ def test_a_plan_is_started_once():
 @pytest.mark.parametrize(
     ("change", "code", "word"),
     [
-        ({"players": (A, B, A)}, Code.INVALID, "twice"),
-        ({"players": (A, participant("ghost"))}, Code.NOT_FOUND, "nobody registered"),
+        ({"players": (A, B, A)}, Code.INVALID, "'cup'"),
+        ({"players": (A, participant("ghost"))}, Code.NOT_FOUND, digest_of("ghost")[:12]),
         ({"config": "hex8_3p"}, Code.INVALID, "hex8_3p"),
-        ({"format": Format.FIXED}, Code.INVALID, "two players"),
-        ({"plan": "g"}, Code.CONFLICT, "gauntlet"),
+        ({"format": Format.FIXED}, Code.INVALID, Format.FIXED),
+        ({"plan": "g"}, Code.CONFLICT, "'g'"),
     ],
 )
 def test_a_plan_that_could_not_be_played_is_refused(change, code, word):
@@ -85,9 +85,9 @@ def test_an_evaluation_that_names_no_match_counts_for_the_ratings_alone():
 def test_a_result_that_does_not_fit_the_plan_is_refused():
     cluster = played(cup(), "e1", "1.1", pairs(B, "random", wins=2))
     stranger = RecordMeeting("m1", "cup", "1.1", pairs("heuristic", "random", wins=2))
-    cluster.refuses(stranger, Code.INVALID, "heuristic", "no player")
+    cluster.refuses(stranger, Code.INVALID, "heuristic")
     wide = MatchResult(B, "random", (Tally(1, 1, 4, 0, 0),), (0,) * 8 + (1,))
-    cluster.refuses(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "groups of 2 games")
+    cluster.refuses(RecordMeeting("m1", "cup", "1.1", wide), Code.INVALID, "1.1", 2)
     cluster.refuses(RecordMeeting("m1", "cap", "1.1", wide), Code.NOT_FOUND, "'cap'")
 
 
@@ -120,7 +120,7 @@ def test_voided_games_leave_the_plan_and_its_index_is_that_of_the_rows():
 def test_a_match_that_is_over_stays_as_it_is():
     cluster = cup()
     cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
-    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "is over")
+    cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs("random", B, wins=9)), Code.ILLEGAL_TRANSITION, "1.1")
     played(cluster, "late", "1.1", pairs("random", B, wins=9))
     (row,) = results_of(cluster.state, "cup").values()
     assert row.matches == 1
@@ -136,18 +136,18 @@ def test_a_forfeit_is_recorded_once_for_a_player_and_once_for_a_match():
     cluster.refuses(replace(gone, player="nobody"), Code.INVALID, "nobody")
     for number in range(MAX_FORFEITS - 3):
         cluster.do(replace(open_, meeting=f"x{number}"))
-    cluster.refuses(replace(open_, meeting="more"), Code.LIMIT, "cancel it")
+    cluster.refuses(replace(open_, meeting="more"), Code.LIMIT, "'cup'")
 
 
 def test_a_plan_is_completed_by_what_its_games_say():
     cluster = cup()
     cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))
-    cluster.refuses(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, "4 games")
+    cluster.refuses(EndPlan("cup", "completed", winner=B, games=2), Code.EVIDENCE, 4, 2)
     cluster.refuses(EndPlan("cup", "running"), Code.INVALID, "'running'")
     cluster.refuses(EndPlan("cap", "cancelled"), Code.NOT_FOUND, "'cap'")
     end = EndPlan("cup", "completed", winner=B, games=4)
     assert [cluster.do(end), cluster.do(end)] == ["completed", "completed"]
-    cluster.refuses(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed already")
+    cluster.refuses(EndPlan("cup", "cancelled"), Code.ILLEGAL_TRANSITION, "completed")
     cluster.refuses(ForfeitMatch("cup", "1.1", "late"), Code.ILLEGAL_TRANSITION)
     cluster.refuses(RecordMeeting("m2", "cup", "1.1", pairs(B, "random", wins=2)), Code.ILLEGAL_TRANSITION)
     assert cluster.do(RecordMeeting("m1", "cup", "1.1", pairs(B, "random", wins=2)))["repeat"]

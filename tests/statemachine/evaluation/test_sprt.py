@@ -135,6 +135,7 @@ def outcome(elo: float, rng: random.Random, draws: float = 0.2) -> str:
                 return verdict
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize(("elo", "wrong"), [(0, "accepted"), (70, "rejected")])
 def test_the_error_rates_are_about_those_that_were_asked_for(elo, wrong):
     rng = random.Random(2024)

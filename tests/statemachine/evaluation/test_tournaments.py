@@ -41,7 +41,9 @@ def matches(form: Format, players: int) -> tuple[int, int]:
 
 @pytest.mark.many_cases
 @pytest.mark.parametrize("form", TOURNAMENTS)
-@pytest.mark.parametrize("sizes", [SIZES[:30], SIZES[30:]], ids=["small", "large"])
+@pytest.mark.parametrize(
+    "sizes", [SIZES[:30], pytest.param(SIZES[30:], marks=pytest.mark.long("fuzz"))], ids=["small", "large"]
+)
 def test_a_tournament_of_any_size_ends_after_the_right_number_of_matches(form: Format, sizes: range):
     for players in sizes if form is not Format.ROUND_ROBIN else sizes[::5]:
         reading, sums = play_out(plan(form, players), by_chance(Random(players)))
@@ -94,6 +96,7 @@ def test_two_hundred_and_fifty_six_players_are_read_quickly(form: Format):
     assert len(reading.table) == 256
 
 
+@pytest.mark.many_cases
 def test_the_true_distance_from_the_mean_is_within_the_interval_as_often_as_said():
     rng = Random(7)
     held = []
@@ -133,12 +136,14 @@ def test_everybody_meets_everybody_once_in_a_round_robin_and_plays_once_in_a_rou
         assert max(number for _, number, *_ in found) == players - 1 + players % 2
 
 
+@pytest.mark.many_cases
 def test_nobody_meets_twice_in_a_swiss_tournament_while_another_opponent_is_left():
     for players in range(4, 40):
         _, sums = play_out(plan(Format.SWISS, players), by_chance(Random(players)))
         assert len({key[1:] for key in sums}) == len(sums), players
 
 
+@pytest.mark.many_cases
 @pytest.mark.parametrize("players", range(4, 14))
 def test_a_swiss_tournament_of_many_rounds_repeats_no_match_while_half_of_the_players_are_new(players: int):
     for seed in range(12):
@@ -226,7 +231,7 @@ def test_a_match_that_nobody_can_play_gives_no_points_and_a_bracket_goes_on():
     lost = Forfeit("1.1", "", "")
     reading, _ = play_out(plan(Format.ROUND_ROBIN, 4, lost), by_strength)
     (meeting,) = [m for m in reading.meetings if m.note]
-    assert (meeting.name, meeting.winner, meeting.note) == ("1.1", "", "not played")
+    assert (meeting.name, meeting.winner) == ("1.1", "")
     assert sum(line.won for line in reading.table) == 5
     reading, _ = play_out(plan(Format.SINGLE_ELIMINATION, 4, lost), by_strength)
     assert (reading.meetings[0].winner, reading.winner) == ("p000", "p000")

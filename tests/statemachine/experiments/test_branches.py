@@ -245,7 +245,7 @@ def test_one_that_ran_runs_again_when_its_parent_gives_it_back_and_has_no_end_an
 def test_what_changed_since_is_not_taken_back():
     cluster = learning()
     cluster.do(StartBranches((spec(),)), TakeOverBranch(SLOW, "why not"), setting(f"config/{CONFIG}", config(weight=5)))
-    cluster.refuses(TakeBackBranch(SLOW, "no"), Code.CONFLICT, "was changed since")
+    cluster.refuses(TakeBackBranch(SLOW, "no"), Code.CONFLICT, f"config/{CONFIG}")
     assert cluster.state.config(CONFIG).weight == 5
 
 
@@ -293,10 +293,10 @@ def test_the_end_of_a_branch_cancels_its_items_and_tests_and_nothing_of_others()
     ("wrong", "said"),
     [
         (spec(f"{CONFIG}.x", changes={"training.stage.params": "5"}), "params"),
-        (spec(f"{CONFIG}.x", changes={"weight.x": "5"}), "no field"),
-        (spec("other"), "must begin with"),
-        (spec(f"{CONFIG}.x", version="c" * 64), "no project lists version"),
-        (spec(f"{CONFIG}.taken"), "a config has that name"),
+        (spec(f"{CONFIG}.x", changes={"weight.x": "5"}), "weight.x"),
+        (spec("other"), f"{CONFIG}."),
+        (spec(f"{CONFIG}.x", version="c" * 64), "c" * 12),
+        (spec(f"{CONFIG}.taken"), f"{CONFIG}.taken"),
     ],
 )
 def test_a_branch_that_cannot_be_is_refused_with_the_reason_and_none_of_its_group_starts(wrong, said):
@@ -315,13 +315,13 @@ def test_a_repeat_starts_nothing_and_other_content_is_refused():
     cluster.do(start)
     assert cluster.do(start)["repeat"]
     cluster.refuses(StartBranches((spec(changes={}),)), Code.CONFLICT, SLOW)
-    cluster.refuses(StartBranches((spec(f"{CONFIG}.b"), spec(f"{CONFIG}.b"))), Code.INVALID, "one name")
+    cluster.refuses(StartBranches((spec(f"{CONFIG}.b"), spec(f"{CONFIG}.b"))), Code.INVALID)
     cluster.refuses(setting(f"config/{SLOW}", config()), Code.CONFLICT, SLOW)
 
 
 def test_without_a_champion_only_a_branch_that_starts_anew_can_begin():
     cluster = given(RaiseFeatureLevel(3), setting(f"config/{CONFIG}", config()))
-    cluster.refuses(StartBranches((spec(),)), Code.CONFLICT, "no champion")
+    cluster.refuses(StartBranches((spec(),)), Code.CONFLICT, CONFIG)
     cluster.do(StartBranches((spec(anew=True),)))
     assert cluster.state.branches[SLOW].model == ""
 

@@ -136,21 +136,22 @@ def test_a_member_can_be_taken_over_like_any_branch():
 
 
 @pytest.mark.parametrize(
-    ("wrong", "said"),
+    "wrong",
     [
-        (replace(MEMBERS[2], group="q"), "another config or group"),
-        (replace(MEMBERS[2], machine_ms=9), "machine time of its own"),
-        (replace(MEMBERS[2], changes={}), "lacks what varies"),
-        (replace(MEMBERS[2], branch=STRONG), "one name"),
+        replace(MEMBERS[2], group="q"),
+        replace(MEMBERS[2], machine_ms=9),
+        replace(MEMBERS[2], changes={}),
+        replace(MEMBERS[2], branch=STRONG),
     ],
 )
-def test_a_population_that_cannot_be_is_refused_and_no_member_starts(wrong: BranchSpec, said: str):
+def test_a_population_that_cannot_be_is_refused_and_no_member_starts(wrong: BranchSpec):
     cluster = learning()
-    cluster.refuses(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID, said)
+    cluster.refuses(replace(START, members=(*MEMBERS[:2], wrong)), Code.INVALID)
+    cluster.do(START)
 
 
 def test_a_population_has_a_group_of_its_own():
     cluster = learning()
     cluster.do(StartBranches((spec(f"{CONFIG}.other", group="p"),)))
     cluster.refuses(START, Code.CONFLICT, "'p'")
-    population().refuses(StartBranches((spec(f"{CONFIG}.other", group="p"),)), Code.INVALID, "is a population")
+    population().refuses(StartBranches((spec(f"{CONFIG}.other", group="p"),)), Code.INVALID, "'p'")

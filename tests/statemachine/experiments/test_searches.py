@@ -52,15 +52,16 @@ def test_a_value_counts_once(cluster: Cluster):
     cluster.do(tell(0, "1"))
     assert cluster.do(tell(0, "1")) == {"search": "s", "best": "1", "repeat": True}
     assert cluster.state.searches["s"].evaluations == 1
-    cluster.refuses(tell(0, "2"), Code.CONFLICT, "has the value 1 already")
-    cluster.refuses(tell(2, "2"), Code.CONFLICT, "candidates 0 to 1")
-    cluster.refuses(tell(0, "2", at=2), Code.CONFLICT, "generation 1")
-    cluster.refuses(tell(1), Code.INVALID, "either a value or a failure")
-    cluster.refuses(tell(1, "1", "it broke"), Code.INVALID, "either a value or a failure")
+    cluster.refuses(tell(0, "2"), Code.CONFLICT, "'s'", 0)
+    cluster.refuses(tell(2, "2"), Code.CONFLICT, "'s'", 2)
+    cluster.refuses(tell(0, "2", at=2), Code.CONFLICT, 1, 2)
+    cluster.refuses(tell(1), Code.INVALID, "'s'")
+    cluster.refuses(tell(1, "1", "it broke"), Code.INVALID, "'s'")
+    cluster.do(tell(1, "1"))
 
 
 def test_nothing_is_told_before_there_are_candidates():
-    given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "none is known yet")
+    given(search()).refuses(tell(0, "1", at=0), Code.CONFLICT, "'s'")
 
 
 def test_a_failed_candidate_has_no_value_and_says_why(cluster: Cluster):
@@ -72,9 +73,9 @@ def test_a_failed_candidate_has_no_value_and_says_why(cluster: Cluster):
 
 
 def test_generations_follow_each_other(cluster: Cluster):
-    cluster.refuses(generation(1, "0.1"), Code.CONFLICT, "in generation 1")
-    cluster.refuses(generation(3, "0.1"), Code.CONFLICT, "in generation 1")
-    cluster.refuses(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, "has not 2 parameters")
+    cluster.refuses(generation(1, "0.1"), Code.CONFLICT, 1)
+    cluster.refuses(generation(3, "0.1"), Code.CONFLICT, 1, 3)
+    cluster.refuses(BeginGeneration("s", 2, (("0.1",),), ""), Code.INVALID, 2)
 
 
 def test_evaluations_that_nobody_waits_for_are_cancelled(cluster: Cluster):
@@ -105,21 +106,21 @@ def test_a_search_that_ends_before_its_first_value_has_no_best():
 
 def test_the_same_search_is_started_once(cluster: Cluster):
     assert cluster.do(search()) == {"search": "s", "status": "running", "repeat": True}
-    cluster.refuses(search(RATE), Code.CONFLICT, "other content")
+    cluster.refuses(search(RATE), Code.CONFLICT, "'s'")
 
 
 @pytest.mark.parametrize(
     ("space", "words"),
     [
-        ((RATE, RATE), "same name"),
-        ((Dimension("x", "1", "1"),), "low must be below high"),
-        ((Dimension("x", "0", "1", log=True),), "must be above 0"),
-        ((Dimension("x", "0", "1.5", integer=True),), "is an integer"),
-        ((Dimension("x", "0.5", "2", integer=True),), "is an integer"),
-        ((Dimension("x", "0", "1", start="2"),), "starts at 2"),
-        ((Dimension("x", choices=("a",)),), "two different choices"),
-        ((Dimension("x", choices=("a", "a")),), "two different choices"),
-        ((Dimension("x", "0", "1", choices=("a", "b")),), "no bounds"),
+        ((RATE, RATE), "'s'"),
+        ((Dimension("x", "1", "1"),), "low"),
+        ((Dimension("x", "0", "1", log=True),), "low"),
+        ((Dimension("x", "0", "1.5", integer=True),), "1.5"),
+        ((Dimension("x", "0.5", "2", integer=True),), "0.5"),
+        ((Dimension("x", "0", "1", start="2"),), 2),
+        ((Dimension("x", choices=("a",)),), "choices"),
+        ((Dimension("x", choices=("a", "a")),), "choices"),
+        ((Dimension("x", "0", "1", choices=("a", "b")),), "choices"),
     ],
 )
 def test_a_space_that_makes_no_sense_is_refused_with_the_name_of_the_parameter(space, words):
@@ -130,9 +131,9 @@ def test_a_search_is_refused_when_its_evaluations_could_tell_nothing():
     cluster = given(template())
     cluster.refuses(search(evaluation=item("w")), Code.INVALID, "measure")
     cluster.refuses(search(evaluation=item("w", template="x"), measure="loss"), Code.INVALID, "template/x")
-    cluster.refuses(search(population=3), Code.INVALID, "too small")
+    cluster.refuses(search(population=3), Code.INVALID, "population")
     many = tuple(Dimension(f"x{n}", "0", "1") for n in range(64))
-    cluster.refuses(search(*many, population=50, spare=20), Code.INVALID, "more than 4000 numbers")
+    cluster.refuses(search(*many, population=50, spare=20), Code.INVALID, 4000)
     cluster.do(search(Dimension("x", "1", "9e200", integer=True, start="3"), evaluation=item("w"), measure="loss"))
 
 

@@ -12,6 +12,7 @@ from statemachine.jobs import hung_jobs
 from statemachine.schema.figures import Pace
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
+from tests.support.message_values import mentions
 from tests.support.state_machine import CONFIG, Cluster, bound, claimed, completed, given, item, node, setting, started
 
 KIND = f"selfplay {CONFIG}"
@@ -84,9 +85,7 @@ def test_a_job_that_is_silent_for_too_long_hangs_and_the_evidence_says_how_long(
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
     cluster.after(1_000, beating=("a",))
     said = hung_jobs.hang_evidence(cluster.state, cluster.job("w1"))
-    assert "no progress for 120 s" in said
-    assert "40 s in the median of the last 3" in said
-    assert "games=7" in said
+    assert mentions(said, 120, 40, 3, "games=7")
     cluster.do(told(cluster, "w1", 8))
     assert hung_jobs.hang_evidence(cluster.state, cluster.job("w1")) == ""
 

@@ -13,6 +13,7 @@ from statemachine.errors import Code
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     Cluster,
     bound,
@@ -120,7 +121,7 @@ def test_the_games_of_a_file_that_another_job_made_before_count_once(level, game
         total = sum(output.counts["games"] for output in outputs)
         cluster.do(item(work), claimed(work), completed(work, games=total, outputs=outputs))
     assert cluster.state.totals["square8_2p"].games == games
-    assert ("count once" in cluster.state.work["w2"].reason) is (level == 3)
+    assert mentions(cluster.state.work["w2"].reason, 50) is (level == 3)
     assert cluster.state.work["w1"].reason == ""
 
 
@@ -145,7 +146,7 @@ def test_a_late_completion_cannot_overtake_its_successor():
     late = completed("w1", games=50)(cluster)
     cluster.after(302_000, beating=("b",)).do(bound("w1", "b"))
     second = cluster.job("w1")
-    cluster.refuses(late, Code.STALE_FENCE, "'w1.1'", "lapsed")
+    cluster.refuses(late, Code.STALE_FENCE, "'w1.1'", cluster.state.jobs["w1.1"].reason)
     assert cluster.job("w1") == second
     assert "square8_2p" not in cluster.state.totals
 
@@ -158,20 +159,20 @@ def test_a_claimed_worker_that_never_reported_a_start_still_used_its_attempt():
 
 def test_a_selfplay_without_games_is_no_success():
     cluster = one_job().when(started("w1"))
-    cluster.refuses(completed("w1", games=0), Code.INVALID, "no games")
-    cluster.refuses(completed("w1", counts={}), Code.INVALID, "no games")
+    cluster.refuses(completed("w1", games=0), Code.INVALID, "selfplay")
+    cluster.refuses(completed("w1", counts={}), Code.INVALID, "selfplay")
     assert cluster.status("w1") == "running"
 
 
 @pytest.mark.parametrize("work_type", ["training", "initial"])
 def test_a_training_without_a_model_is_no_success(work_type):
     cluster = one_job(work_type=work_type).when(started("w1"))
-    cluster.refuses(completed("w1", outputs=(games_file("x", 1),)), Code.INVALID, work_type, "no model")
+    cluster.refuses(completed("w1", outputs=(games_file("x", 1),)), Code.INVALID, work_type)
 
 
 def test_an_evaluation_without_a_match_is_no_success():
     cluster = one_job(work_type="evaluation").when(started("w1"))
-    cluster.refuses(completed("w1", games=400), Code.INVALID, "no match")
+    cluster.refuses(completed("w1", games=400), Code.INVALID, "evaluation")
 
 
 def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
@@ -179,13 +180,13 @@ def test_only_an_evaluation_of_two_participants_needs_a_match_from_level_3_on():
         work = item("w1", "evaluation", params=params)
         return given(RaiseFeatureLevel(3), node("a"), work, bound("w1", "a"), started("w1"))
 
-    running({"participant_a": "random"}).refuses(completed("w1"), Code.INVALID, "no match")
+    running({"participant_a": "random"}).refuses(completed("w1"), Code.INVALID, "evaluation")
     running({}).do(completed("w1"))
 
 
 def test_an_evaluation_of_zero_games_is_no_result():
     cluster = one_job(work_type="evaluation").when(started("w1"))
-    cluster.refuses(completed("w1", match=pairs("random", "heuristic")), Code.INVALID, "no game was played")
+    cluster.refuses(completed("w1", match=pairs("random", "heuristic")), Code.INVALID, "random", "heuristic")
 
 
 def test_an_evaluation_counts_its_games_and_its_match():
@@ -271,7 +272,7 @@ def test_a_refusal_gives_the_item_back_and_burns_no_attempt():
 
 def test_a_running_job_is_not_released():
     cluster = one_job().when(started("w1"))
-    cluster.refuses(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "runs")
+    cluster.refuses(ReleaseJob("w1.1", 1, "no room"), Code.ILLEGAL_TRANSITION, "'w1.1'")
 
 
 def test_a_job_that_is_over_is_not_released():
@@ -321,7 +322,7 @@ def test_heartbeats_carry_the_leases_of_an_agents_jobs():
     assert cluster.status("w1") == "running"
     cluster.after(1_000)
     assert cluster.status("w1") == "pending"
-    assert cluster.state.jobs["w1.1"].reason == "its lease of 300000 ms lapsed on a"
+    assert mentions(cluster.state.jobs["w1.1"].reason, 300_000)
     assert (cluster.state.work["w1"].attempts, cluster.state.peers["a"].failures) == (0, 0)
 
 
@@ -335,7 +336,8 @@ def test_training_has_a_longer_lease_than_selfplay():
 def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive():
     cluster = one_job().after(302_000, beating=("a",))
     assert cluster.status("w1") == "pending"
-    assert "did not start it within" in cluster.state.jobs["w1.1"].reason
+    assert cluster.state.jobs["w1.1"].actual == Actual.LOST
+    assert cluster.state.jobs["w1.1"].reason != one_job().after(302_000).state.jobs["w1.1"].reason
 
 
 def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away():
@@ -350,7 +352,8 @@ def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away(
 
 def test_a_job_whose_node_died_before_it_started_was_lost_with_its_lease():
     cluster = one_job().after(302_000)
-    assert "lapsed" in cluster.state.jobs["w1.1"].reason
+    lapsed = one_job().when(started("w1")).after(302_000)
+    assert cluster.state.jobs["w1.1"].reason == lapsed.state.jobs["w1.1"].reason != ""
 
 
 def test_an_overdue_job_that_its_executor_forgot_is_lost_a_lease_after_its_limit():
@@ -358,7 +361,7 @@ def test_an_overdue_job_that_its_executor_forgot_is_lost_a_lease_after_its_limit
     assert cluster.status("w1") == "running"
     cluster.after(4_000, beating=("a",))
     assert cluster.status("w1") == "pending"
-    assert "its limit is 100000 ms" in cluster.state.jobs["w1.1"].reason
+    assert mentions(cluster.state.jobs["w1.1"].reason, 100_000)
 
 
 def test_a_renewal_names_the_fences_that_are_over_and_the_jobs_that_should_stop():

@@ -14,6 +14,7 @@ from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Timing
+from tests.support.message_values import mentions, numbers_in
 from tests.support.state_machine import (
     beat,
     bound,
@@ -51,10 +52,10 @@ def test_a_peer_on_which_everything_fails_is_held_back_and_tries_again_when_the_
         cluster.do(item(f"w{n}", max_attempts=1), bound(f"w{n}", "a"), failed(f"w{n}"))
     assert cluster.events("PeerHeld") == ["a"]
     cluster.do(item("next"))
-    cluster.refuses(bound("next", "a"), Code.INELIGIBLE, "held back", "3 attempts failed")
+    cluster.refuses_placement(bound("next", "a"), "held", 3)
     explained = Reasons(cluster.state).of_item(cluster.state.work["next"])
     assert [(r.code, r.count) for r in explained.reasons] == [("held", 1)]
-    cluster.refuses(ClaimWork("c1", "a"), Code.INELIGIBLE, "held back")
+    cluster.refuses(ClaimWork("c1", "a"), Code.INELIGIBLE, cluster.state.peers["a"].held_reason)
     cluster.after(360_000, beating=("a",))
     assert (cluster.state.peers["a"].held_until_ms, cluster.events("PeerUnheld")) == (0, ["a"])
     cluster.do(bound("next", "a"))
@@ -162,8 +163,8 @@ def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
     for _ in range(2):
         assert cluster.state.peers["a"].held_until_ms == 0
         cluster.after(50_000).do(beat("a"))
-    assert "came back 2 times" in cluster.state.peers["a"].held_reason
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "fell silent")
+    assert numbers_in(cluster.state.peers["a"].held_reason) == [2]
+    cluster.refuses_placement(bound("w1", "a"), "held", cluster.state.peers["a"].held_reason)
     cluster.do(DrainPeer("a", False), bound("w1", "a"))
     assert cluster.events("PeerUnheld") == ["a"]
 
@@ -193,7 +194,7 @@ def test_a_node_that_leaves_gives_its_work_back_at_once_and_is_expected_no_more(
     row = cluster.state.peers["a"]
     assert (row.status, row.left) == (PeerStatus.DEAD, "the provider takes it back")
     assert cluster.events("PeerLeft") == ["a"]
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "has left", "takes it back")
+    cluster.refuses_placement(bound("w1", "a"), "peer_left", row.left)
     assert cluster.do(beat("a")) == {"a": "not_found"}
     cluster.do(RemovePeer("a", "sold"))
 
@@ -218,7 +219,7 @@ def test_a_job_that_is_stopped_because_it_hangs_ends_as_a_failure_with_the_evide
     cluster.do(StopJob("w1.1", 1, "it made no progress for 900 s", "hung"), failed("w1", "stopped", "SIGTERM"))
     job = cluster.state.jobs["w1.1"]
     assert (job.actual, job.error_class) == (Actual.FAILED, "hung")
-    assert job.error == "it made no progress for 900 s; SIGTERM"
+    assert mentions(job.error, job.reason, "SIGTERM")
     assert cluster.state.peers["a"].failures == 1
     assert cluster.state.work["w1"].failed_on == ("a",)
     assert cluster.do(FailJob("w1.1", 1, "stopped", "SIGTERM")) == "pending"
@@ -229,5 +230,5 @@ def test_what_a_hung_job_had_made_counts_and_its_node_is_blamed_all_the_same():
     cluster.do(StopJob("w1.1", 1, "no progress", "hung"))
     cluster.do(CompleteJob("w1.1", 1, counts={"games": 3}, outputs=(games_file("x", 3),), stopped=True))
     assert cluster.status("w1") == "completed"
-    assert cluster.state.work["w1"].reason == "stopped early (no progress), its part counts"
+    assert "no progress" in cluster.state.work["w1"].reason
     assert cluster.state.peers["a"].failures == 1

@@ -8,6 +8,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.work import RetryWork
 from statemachine.settings import Limits, Timing
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     bound,
     claimed,
@@ -52,7 +53,7 @@ def test_an_item_out_of_attempts_is_a_dead_letter_with_its_reason():
         cluster.after(20_000, beating=("a",))
     work = cluster.state.work["w1"]
     assert (work.status, work.attempts, work.error_class) == ("failed", 2, "user")
-    assert work.reason == "all 2 attempts failed; the last one said: no such engine"
+    assert mentions(work.reason, 2, "no such engine")
     assert cluster.events("WorkFailed") == ["w1"]
 
 
@@ -89,7 +90,7 @@ def test_the_first_three_kills_from_outside_use_up_no_attempt_and_the_later_ones
     assert killed(cluster, 3, exit_code, error_class) == ["pending"] * 3
     assert cluster.state.work["w1"].attempts == 0
     assert killed(cluster, 2, exit_code, error_class) == ["pending", "failed"]
-    assert cluster.state.work["w1"].reason.startswith("all 2 attempts failed")
+    assert mentions(cluster.state.work["w1"].reason, 2)
     cluster.do(RetryWork("w1"))
     assert killed(cluster, 3, exit_code, error_class) == ["pending"] * 3
 
@@ -122,8 +123,8 @@ def test_an_item_that_fails_on_three_nodes_is_poison_whatever_attempts_are_left(
     work = cluster.state.work["w1"]
     assert (work.status, work.error_class) == ("failed", "poisoned")
     for name in "abc":
-        assert f"{name} (oom): out of memory on {name}" in work.reason
-    assert "3 nodes" in work.reason
+        assert f"out of memory on {name}" in work.reason
+    assert mentions(work.reason, 3, "oom")
     assert "keeper" not in work.reason
     cluster.do(RetryWork("w1"), bound("w1", "a"), started("w1"), failed("w1"))
     assert (cluster.status("w1"), cluster.state.work["w1"].error_class) == ("pending", "user")
@@ -135,7 +136,7 @@ def test_an_item_that_is_given_back_for_ever_ends_some_day():
         assert cluster.status("w1") == "pending"
         cluster.do(claimed(f"c{n}"), failed("w1", "preempted", "spot node taken away"))
     assert cluster.status("w1") == "failed"
-    assert "20 times" in cluster.state.work["w1"].reason
+    assert mentions(cluster.state.work["w1"].reason, 20)
 
 
 def test_a_retried_item_that_nobody_could_start_gets_as_many_bindings_again():

@@ -110,13 +110,15 @@ def test_a_promotion_tested_against_a_former_champion_is_refused():
     cluster = crowned("old", "first", "second")
     for_first, for_second = passed(cluster, "g1", "first", "old"), passed(cluster, "g2", "second", "old")
     cluster.do(promoted("first", "old", for_first))
-    cluster.refuses(promoted("second", "old", for_second), Code.CONFLICT, "test again")
-    cluster.refuses(promoted("second", "first", for_second), Code.EVIDENCE, "'g2'", "test again")
+    cluster.refuses(
+        promoted("second", "old", for_second), Code.CONFLICT, digest_of("first")[:12], digest_of("old")[:12]
+    )
+    cluster.refuses(promoted("second", "first", for_second), Code.EVIDENCE, "'g2'")
 
 
 def test_a_second_initial_champion_is_refused():
     cluster = crowned("old", "new")
-    cluster.refuses(promoted("new", "old"), Code.EVIDENCE, "needs a gauntlet")
+    cluster.refuses(promoted("new", "old"), Code.EVIDENCE, CONFIG)
 
 
 def test_an_operator_must_say_why():
@@ -133,7 +135,7 @@ def test_evidence_of_another_kind_is_refused():
 def test_evidence_must_be_a_gauntlet_that_accepts_this_very_model():
     cluster = crowned("old", "new", "other")
     evidence = passed(cluster, "g1", "new", "old")
-    cluster.refuses(promoted("other", "old", evidence), Code.EVIDENCE, "does not accept")
+    cluster.refuses(promoted("other", "old", evidence), Code.EVIDENCE, digest_of("other")[:12])
     cluster.refuses(promoted("new", "old", Evidence("gauntlet", "g9", 120)), Code.NOT_FOUND, "'g9'")
     cluster.do(StartGauntlet("g2", CONFIG, digest_of("other"), participant("old")))
     cluster.refuses(promoted("other", "old", Evidence("gauntlet", "g2", 120)), Code.EVIDENCE, "running")
@@ -143,7 +145,7 @@ def test_evidence_must_name_the_games_that_the_table_counted():
     cluster = crowned("old", "new")
     passed(cluster, "g1", "new", "old")
     for games in (0, 119, 1_000):
-        cluster.refuses(promoted("new", "old", Evidence("gauntlet", "g1", games)), Code.EVIDENCE, "counted 120")
+        cluster.refuses(promoted("new", "old", Evidence("gauntlet", "g1", games)), Code.EVIDENCE, games, 120)
 
 
 def test_a_promotion_is_of_a_known_model_of_that_config():
@@ -157,7 +159,7 @@ def test_only_a_candidate_is_promoted():
     cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
     cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")))
     why = Evidence("operator", note="I like it")
-    cluster.refuses(promoted("new", "old", why), Code.ILLEGAL_TRANSITION, "rejected", "feature level 2")
+    cluster.refuses(promoted("new", "old", why), Code.ILLEGAL_TRANSITION, "rejected", "ringrift-node feature-level 2")
 
 
 def test_an_operator_overrules_a_verdict_with_a_reason_that_is_kept_and_told():
@@ -187,7 +189,7 @@ def test_a_rejected_model_whose_file_was_forgotten_is_not_promoted():
     cluster.do(StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
     cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), RaiseFeatureLevel(2))
     cluster.do(ForgetArtifact(digest_of("new"), "old"))
-    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, "forgotten")
+    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12])
 
 
 def test_a_candidate_whose_test_failed_and_whose_file_was_forgotten_is_not_promoted():
@@ -195,7 +197,7 @@ def test_a_candidate_whose_test_failed_and_whose_file_was_forgotten_is_not_promo
     cluster.do(RaiseFeatureLevel(2), StartGauntlet("g", CONFIG, digest_of("new"), participant("old")))
     cluster.do(ConcludeGauntlet("g", "abandoned", Evidence("gauntlet")), ForgetArtifact(digest_of("new"), "old"))
     assert status(cluster, "new") is ModelStatus.CANDIDATE
-    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, "forgotten")
+    cluster.refuses(promoted("new", "old", Evidence("operator", note="good")), Code.CONFLICT, digest_of("new")[:12])
 
 
 def test_a_rollback_puts_a_former_champion_back():

@@ -61,7 +61,7 @@ def test_a_kept_model_stays_with_its_item_its_games_and_its_version():
     for twin in (cluster, cluster.restored()):
         check_indexes(twin.state)
         for digest in (digest_of("g"), OLD.digest):
-            twin.refuses(ForgetArtifact(digest), Code.CONFLICT, digest, "keeps")
+            twin.refuses(ForgetArtifact(digest), Code.CONFLICT, digest)
     cluster.do(KeepModel(MODEL, keep=False))
     cluster.after(2_000, beating=("a",))
     assert not cluster.state.work
@@ -81,7 +81,7 @@ def test_a_model_from_elsewhere_is_kept_alone():
     cluster.do(RegisterArtifact(digest_of("brought"), 5, "model", CONFIG, "a"), KeepModel(digest_of("brought"), True))
     assert digest_of("brought") not in [row.digest for row in deletable_models(cluster.state, CONFIG)]
     cluster.refuses(ForgetArtifact(digest_of("brought")), Code.CONFLICT)
-    cluster.refuses(ReproduceModel(digest_of("brought"), "again", 1), Code.CONFLICT, "no item")
+    cluster.refuses(ReproduceModel(digest_of("brought"), "again", 1), Code.CONFLICT, digest_of("brought")[:12])
 
 
 def test_the_same_training_runs_again_and_does_not_touch_the_loop():
@@ -116,10 +116,10 @@ def test_a_model_that_is_made_again_is_a_candidate_if_somebody_asks_for_it():
 @pytest.mark.parametrize(
     ("lose", "said"),
     [
-        (lambda cluster: cluster.do(ForgetArtifact(digest_of("g"))), "deleted: games-0"),
-        (lambda cluster: cluster.do(project(NEW)), f"no longer has version {OLD.digest[:12]}"),
-        (lambda cluster: cluster.do(template()), f"no longer has version {OLD.digest[:12]}"),
-        (lambda cluster: cluster.after(2 * MINUTE), "'t' that made it is deleted"),
+        (lambda cluster: cluster.do(ForgetArtifact(digest_of("g"))), "games-0"),
+        (lambda cluster: cluster.do(project(NEW)), OLD.digest[:12]),
+        (lambda cluster: cluster.do(template()), OLD.digest[:12]),
+        (lambda cluster: cluster.after(2 * MINUTE), "'t'"),
     ],
     ids=["games", "version", "template", "item"],
 )
@@ -132,7 +132,8 @@ def test_what_is_not_there_any_more_is_named(lose, said):
 def test_of_many_deleted_files_a_few_are_named():
     cluster = given(RaiseFeatureLevel(3), node("a"))
     cluster.do(*learnt(item("t", "training", inputs=files(*"123456789")), "m"))
-    cluster.refuses(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0, games-1, games-2 and 6 more")
+    detail = cluster.refuses(ReproduceModel(MODEL, "again", 1), Code.CONFLICT, "games-0", "games-1", "games-2", 6)
+    assert "games-3" not in detail
 
 
 def test_a_model_whose_file_is_deleted_cannot_be_kept():

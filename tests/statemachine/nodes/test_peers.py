@@ -68,7 +68,7 @@ def test_joining_again_is_no_second_join():
 def test_a_newer_process_of_a_node_takes_over_and_the_older_one_must_stop():
     cluster = given(node("a"), node("a", incarnation=2))
     assert cluster.events("PeerJoined") == ["a", "a"]
-    cluster.refuses(node("a", incarnation=1), Code.STALE_INCARNATION, "'a'", "must stop")
+    cluster.refuses(node("a", incarnation=1), Code.STALE_INCARNATION, "'a'", 1)
 
 
 def test_a_restarted_node_process_adopts_its_jobs():
@@ -81,7 +81,7 @@ def test_a_rebooted_machine_has_lost_its_jobs_at_once_and_nobody_is_to_blame():
     cluster = given(node("a"), item("w1"), item("w2"), bound("w1", "a"), started("w1"), bound("w2", "a"))
     cluster.do(node("a", incarnation=2, boot="boot2"))
     assert (cluster.status("w1"), cluster.status("w2")) == ("pending", "pending")
-    assert "no process survived" in cluster.state.jobs["w1.1"].reason
+    assert cluster.state.jobs["w1.1"].actual == "lost"
     assert cluster.state.work["w1"].attempts == 0
     assert cluster.state.peers["a"].failures == 0
     cluster.do(bound("w1", "a"))
@@ -96,7 +96,7 @@ def test_two_machines_with_one_name_do_not_throw_each_other_out():
 
 def test_the_number_of_peers_is_bounded():
     cluster = given(setting("limits", Limits(peers=1)), node("a"))
-    cluster.refuses(node("b"), Code.LIMIT, "1 peers")
+    cluster.refuses(node("b"), Code.LIMIT, 1)
     cluster.do(node("a", incarnation=2))
 
 
@@ -192,7 +192,8 @@ def test_jobs_of_a_draining_peer_run_on_until_the_deadline_and_are_told_to_stop_
     cluster.after(9_000, beating=("a",))
     assert cluster.job("w1").desired is Desired.RUN
     cluster.after(1_000, beating=("a",))
-    assert (cluster.job("w1").desired, cluster.job("w1").reason) == (Desired.STOP, "the node is being drained")
+    assert cluster.job("w1").desired == Desired.STOP
+    assert cluster.job("w1").reason
     assert cluster.job("w2").reason == "preempted"
     assert cluster.state.peers["a"].drain_deadline_ms == 0
     assert cluster.state.peers["a"].draining
@@ -209,20 +210,20 @@ def test_a_drain_deadline_comes_before_a_silence():
 
 
 def test_a_peer_that_takes_work_is_not_removed():
-    given(node("a")).refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'", "drain it")
+    given(node("a")).refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'", "alive")
     given().refuses(RemovePeer("z"), Code.NOT_FOUND, "'z'")
 
 
 def test_a_dead_voter_is_not_removed_while_it_counts():
     cluster = given(node("a"), ConfigureVoters((VoterInfo("a", "a:8771", "http://a:8770", "l1"),), "r1")).after(182_000)
-    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a' is a voter", "voters remove a")
+    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "voters remove a")
     cluster.do(ConfigureVoters((VoterInfo("b", "b:8771", "http://b:8770", "l2"),), "r2"), RemovePeer("a"))
     assert not cluster.state.peers
 
 
 def test_a_drained_node_that_still_runs_is_not_removed_because_it_would_join_again_undrained():
     cluster = given(node("a")).when(DrainPeer("a", True))
-    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'", "end its process")
+    cluster.refuses(RemovePeer("a"), Code.ILLEGAL_TRANSITION, "'a'")
 
 
 def test_a_removed_peer_leaves_no_jobs_and_no_files_behind():

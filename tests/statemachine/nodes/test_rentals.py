@@ -7,6 +7,7 @@ from statemachine.alarms.rented_machines import END_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rentals import may_be_ours, stem_of
 from statemachine.settings import Machine, Rental, Rentals, Rented
+from tests.support.message_values import mentions
 from tests.support.state_machine import given, setting
 
 CLUSTER = "5c0e1f7a99"
@@ -36,6 +37,6 @@ def test_machines_that_nobody_knows_or_that_do_not_end_and_types_that_never_join
     assert {alarm.kind for alarm in alarms(cluster.state)} == {"unknown_machines", "machines_without_node"}
     cluster.after(END_MS + 1)
     found = {alarm.kind: alarm.sentence for alarm in alarms(cluster.state)}
-    assert "first rented-1" in found["unknown_machines"]
-    assert "first rented-2 for 60 min" in found["machines_not_ended"]
+    assert "rented-1" in found["unknown_machines"]
+    assert mentions(found["machines_not_ended"], "rented-2", 60)
     assert "--retry l4" in found["machines_without_node"]

@@ -12,6 +12,7 @@ from statemachine.settings.codec import decode, encode
 from statemachine.settings.game_configs import Step
 from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -54,17 +55,16 @@ def test_a_file_that_is_there_already_is_taken_at_once_by_its_kind_or_as_the_fir
     takes = (Take("a", "play"), Take("b", "play", "games"))
     cluster.do(AddWork2("x", "export", CONFIG, depends_on=("play",), takes=takes, inputs=(Input("c", "0" * 64),)))
     assert [i.name for i in cluster.state.work["x"].spec.inputs] == ["c", "a", "b"]
-    cluster.refuses(
-        replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play' made no model", "it made g.npz"
-    )
+    cluster.refuses(replace(EXPORT, takes=(Take("a", "play", "model"),)), Code.INVALID, "'play'", "model", "g.npz")
     check(cluster)
 
 
 def test_an_item_whose_file_was_not_made_is_cancelled_with_the_reason():
     cluster = given(claimable("play"), replace(EXPORT, takes=(Take("m", "play", "model"),)), *done("play"))
     row = cluster.state.work["export"]
-    assert (row.status, row.reason) == ("cancelled", "'play' made no model, which 'export' takes; it made g.npz")
-    cluster.refuses(RetryWork("export"), Code.INVALID, "made no model")
+    assert row.status == "cancelled"
+    assert mentions(row.reason, "'play'", "model", "g.npz")
+    cluster.refuses(RetryWork("export"), Code.INVALID, "'play'", "model")
 
 
 def test_a_retried_item_gets_what_was_made_meanwhile():
@@ -86,17 +86,16 @@ def test_a_replica_that_came_from_a_snapshot_hands_files_over_in_the_same_order(
 
 def test_what_is_taken_is_depended_on_and_has_a_name_of_its_own():
     cluster = given(claimable("play"))
-    cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "does not depend on it")
-    cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "two inputs of one name")
+    cluster.refuses(replace(EXPORT, depends_on=()), Code.INVALID, "'play'")
+    cluster.refuses(replace(EXPORT, inputs=(Input("games", "0" * 64),)), Code.INVALID, "'export'")
     assert AddWork.__struct_fields__ == AddWork2.__struct_fields__[:-1]
 
 
-@pytest.mark.parametrize(
-    ("names", "words"), [(("export", "training"), "a stage of every config"), (("a", "a"), "two of its steps")]
-)
-def test_the_steps_of_a_config_have_names_of_their_own(names: tuple[str, ...], words: str):
+@pytest.mark.parametrize("names", [("export", "training"), ("a", "a")])
+def test_the_steps_of_a_config_have_names_of_their_own(names: tuple[str, ...]):
     cluster = given(template(), game_config())
     config = cluster.state.configs()[CONFIG]
     steps = tuple(Step(name, config.initial) for name in names)
-    with pytest.raises(ValueError, match=words):
+    decode(f"config/{CONFIG}", encode(replace(config, steps=steps[:1])))
+    with pytest.raises(ValueError, match=f"config/{CONFIG}"):
         decode(f"config/{CONFIG}", encode(replace(config, steps=steps)))

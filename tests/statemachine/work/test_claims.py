@@ -116,7 +116,7 @@ def test_one_claim_does_not_take_two_trainings_of_a_config():
 
 def test_nothing_is_claimed_while_the_cluster_is_paused_but_repeats_are_answered():
     cluster = given(item("w1"), item("w2"), claimed("c1"), PauseCluster(True))
-    cluster.refuses(claimed("c2"), Code.PAUSED, "by an operator")
+    cluster.refuses(claimed("c2"), Code.PAUSED)
     assert claims(cluster, "c1") == ["w1"]
 
 

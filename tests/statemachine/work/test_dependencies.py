@@ -18,6 +18,7 @@ from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     Cluster,
     beat,
@@ -52,9 +53,9 @@ ONCE = claimable("first", max_attempts=1)
 
 def test_an_item_may_depend_only_on_what_exists():
     cluster = at_level(3, claimable("first"))
-    cluster.refuses(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'", "does not exist")
+    cluster.refuses(waits("second", "first", "frist"), Code.INVALID, "'second'", "'frist'")
     takes = (Take("games", "frist"),)
-    cluster.refuses(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "does not exist")
+    cluster.refuses(AddWork2("x", "export", depends_on=("frist",), takes=takes), Code.INVALID, "'frist'")
     cluster.do(waits("second", "first"))
 
 
@@ -63,7 +64,7 @@ def test_an_item_may_depend_only_on_what_exists():
     [
         ((claimed("c"), failed("first")), ("'first'", "failed", "it broke")),
         ((CancelWork("first", "not needed"),), ("'first'", "cancelled", "not needed")),
-        ((lambda cluster: cluster.after(5_000) and beat()(cluster),), ("'first'", "expired", "time to live")),
+        ((lambda cluster: cluster.after(5_000) and beat()(cluster),), ("'first'", "expired", "4000")),
     ],
 )
 def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...], words: tuple[str, ...]):
@@ -73,13 +74,14 @@ def test_what_waits_for_an_item_ends_with_it_and_says_why(ending: tuple[Any, ...
         row = cluster.state.work[name]
         assert row.status == "cancelled"
         assert all(word in row.reason for word in words), row.reason
-    cluster.refuses(waits("late", "first"), Code.INVALID, "retry that first")
-    cluster.refuses(RetryWork("second"), Code.INVALID, "'first'", "retry that first")
+    cluster.refuses(waits("late", "first"), Code.INVALID, "'first'", words[1])
+    cluster.refuses(RetryWork("second"), Code.INVALID, "'first'", words[1])
     cluster.do(RetryWork("first"), RetryWork("second"), RetryWork("third"))
     check_rows(cluster.state)
     check_indexes(cluster.state)
 
 
+@pytest.mark.many_cases
 def test_a_long_chain_ends_in_one_step():
     count = 3_000
     links = (waits(f"w{n}", f"w{n - 1}", work_type=f"t{n % 9}") for n in range(1, count))
@@ -94,7 +96,7 @@ def test_an_item_whose_file_is_missing_takes_those_with_it_that_wait_for_it():
     cluster = at_level(3, claimable("first"), AddWork2("x", "export", depends_on=("first",), takes=takes))
     cluster.do(waits("y", "x", "first"), claimed("c"), completed("first", outputs=(games_file("g", 10),)))
     assert (cluster.status("x"), cluster.status("y")) == ("cancelled", "cancelled")
-    assert "made no model" in cluster.state.work["y"].reason
+    assert mentions(cluster.state.work["y"].reason, "'first'", "model")
 
 
 @pytest.mark.parametrize("twin", [False, True])
@@ -137,6 +139,7 @@ steps = st.one_of(
 )
 
 
+@pytest.mark.many_cases
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(steps, max_size=40))
 def test_whatever_happens_every_item_that_waits_can_still_run(history: list[Any]):

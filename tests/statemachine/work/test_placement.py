@@ -14,6 +14,7 @@ from statemachine.settings import Limits
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, GpuDrain, Needs
 from statemachine.work.eligibility import placeable_gpus, placement_obstacle
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     bound,
     claimable,
@@ -61,20 +62,20 @@ def test_nothing_is_placed_while_the_cluster_is_paused():
 
 
 @pytest.mark.parametrize(
-    ("peer", "needs", "word"),
+    ("peer", "needs", "reason", "values"),
     [
-        (node("a", slots=1), Needs(cpu_slots=2), "0 of 1 CPU slots, 2 are needed"),
-        (node("a"), Needs(labels=("fast-disk",)), "fast-disk"),
-        (node("a"), Needs(peers=("b", "c")), "not in the list of allowed nodes: b, c"),
-        (node("a"), Needs(gpus=1), "0 free GPUs"),
-        (node("a", gpus=1), Needs(gpus=1, vram_bytes=48 * 2**30), "0 free GPUs"),
-        (node("a"), Needs(ram_bytes=65 * 2**30), "0.0 of 64.0 GiB of RAM reserved, 65.0 are needed"),
-        (node("a", not_ready="the disk is full"), Needs(), "the disk is full"),
+        (node("a", slots=1), Needs(cpu_slots=2), "slots", (0, 1, 2)),
+        (node("a"), Needs(labels=("fast-disk",)), "label", ("fast-disk",)),
+        (node("a"), Needs(peers=("b", "c")), "not_chosen", ("b, c",)),
+        (node("a"), Needs(gpus=1), "gpu", (0,)),
+        (node("a", gpus=1), Needs(gpus=1, vram_bytes=48 * 2**30), "gpu", (0,)),
+        (node("a"), Needs(ram_bytes=65 * 2**30), "ram", ("64.0", "65.0")),
+        (node("a", not_ready="the disk is full"), Needs(), "not_ready", ("the disk is full",)),
     ],
 )
-def test_a_peer_that_cannot_run_it_is_refused_with_the_reason(peer, needs, word):
+def test_a_peer_that_cannot_run_it_is_refused_with_the_reason(peer, needs, reason, values):
     cluster = given(peer, item("w1", needs=needs))
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "'w1'", "'a'", word)
+    cluster.refuses_placement(bound("w1", "a"), reason, "'w1'", "'a'", *values)
 
 
 def test_an_item_that_names_its_nodes_runs_on_any_of_them():
@@ -84,7 +85,7 @@ def test_an_item_that_names_its_nodes_runs_on_any_of_them():
 
 def test_a_full_peer_takes_no_more_until_a_job_ends():
     cluster = given(node("a", slots=1), item("w1"), item("w2"), bound("w1", "a"))
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "1 of 1 CPU slots")
+    cluster.refuses_placement(bound("w2", "a"), "slots", 1)
     cluster.do(completed("w1"), bound("w2", "a"))
 
 
@@ -95,17 +96,17 @@ def test_jobs_on_gpus_leave_the_cpu_slots_alone():
 
 def test_a_peer_has_a_cap_on_jobs_whatever_its_slots_say():
     cluster = given(setting("limits", Limits(jobs_per_peer=1)), node("a"), item("w1"), item("w2"), bound("w1", "a"))
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "cap")
+    cluster.refuses_placement(bound("w2", "a"), "job_cap")
 
 
 def test_a_draining_peer_takes_nothing():
     cluster = given(node("a"), item("w1"), DrainPeer("a", True, "kernel update"))
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "kernel update")
+    cluster.refuses_placement(bound("w1", "a"), "draining", "kernel update")
 
 
 def test_a_suspect_takes_nothing_until_it_is_heard_again():
     cluster = given(node("a"), item("w1")).after(46_000)
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "suspect")
+    cluster.refuses_placement(bound("w1", "a"), "peer_suspect")
     cluster.after(2_000, beating=("a",)).do(bound("w1", "a"))
 
 
@@ -121,13 +122,13 @@ def test_two_jobs_that_say_what_vram_they_need_may_share_a_gpu_while_it_fits():
     half = Needs(gpus=1, vram_bytes=10 * 2**30)
     cluster = given(node("a", gpus=1), *(item(f"w{n}", needs=half) for n in range(3)))
     cluster.do(bound("w0", "a", ("gpu0",)), bound("w1", "a", ("gpu0",)))
-    cluster.refuses(bound("w2", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
+    cluster.refuses_placement(bound("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 @pytest.mark.parametrize("gpus", [(), ("gpu0",), ("gpu0", "gpu0"), ("gpu0", "gpu1", "gpu1"), ("gpu0", "nobody")])
 def test_a_placement_names_exactly_the_gpus_it_takes(gpus):
     cluster = given(node("a", gpus=2), item("w1", needs=Needs(gpus=2)))
-    cluster.refuses(bound("w1", "a", gpus), Code.INVALID, "needs 2 GPUs")
+    cluster.refuses(bound("w1", "a", gpus), Code.INVALID, 2)
     cluster.do(bound("w1", "a", ("gpu1", "gpu0")))
 
 
@@ -139,27 +140,27 @@ def test_a_placement_without_need_of_a_gpu_takes_none():
 def test_at_most_one_training_of_a_config_runs_at_a_time():
     cluster = given(node("a"), item("t1", "training"), item("t2", "training"), item("t3", "training", "hex8_3p"))
     cluster.do(bound("t1", "a"), bound("t3", "a"))
-    cluster.refuses(bound("t2", "a"), Code.INELIGIBLE, "another training")
+    cluster.refuses_placement(bound("t2", "a"), "exclusive")
     cluster.do(started("t1"), failed("t1"), bound("t2", "a"))
 
 
 def test_an_item_waits_for_the_items_it_depends_on():
     cluster = given(node("a"), item("w2", depends_on=("w1",)))
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "'w1'", "not known")
+    cluster.refuses_placement(bound("w2", "a"), "dependency_missing", "'w1'")
     cluster.do(item("w1"))
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "'w1'", "pending")
+    cluster.refuses_placement(bound("w2", "a"), "dependency", "'w1'", "pending")
     cluster.do(claimed("c1"), completed("w1"), bound("w2", "a"))
 
 
 def test_an_item_in_backoff_is_not_placed_before_its_time():
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), failed("w1"))
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "10 s", "it broke")
+    cluster.refuses_placement(bound("w1", "a"), "backoff", 10, "it broke")
     cluster.after(10_000).do(bound("w1", "a"))
 
 
 def test_an_item_without_a_template_is_not_placed_and_the_refusal_says_what_to_do():
     cluster = given(node("a"), claimable("w1"))
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "'w1'", "no template", "claim")
+    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "'w1'", "template")
 
 
 def test_an_item_takes_what_it_says_else_what_its_template_says_else_one_slot():
@@ -167,7 +168,7 @@ def test_an_item_takes_what_it_says_else_what_its_template_says_else_one_slot():
     cluster = given(modest, node("a", slots=4), item("w1", template="modest"), item("w2", template="modest"))
     cluster.do(bound("w1", "a"))
     assert cluster.job("w1").needs == Needs(cpu_slots=3)
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "3 of 4 CPU slots")
+    cluster.refuses_placement(bound("w2", "a"), "slots", 3, 4)
     cluster.do(item("w3", template="modest", needs=Needs(cpu_slots=1)), bound("w3", "a"))
     assert cluster.job("w3").needs == Needs(cpu_slots=1)
     cluster.do(completed("w3"), item("w4"), bound("w4", "a"))
@@ -178,16 +179,16 @@ def test_jobs_reserve_disk_above_the_nodes_floor():
     want = Needs(disk_bytes=6 * 2**30)
     cluster = given(node("a", disk_free_bytes=10 * 2**30), item("w1", needs=want), item("w2", needs=want))
     cluster.do(bound("w1", "a"))
-    cluster.refuses(bound("w2", "a"), Code.INELIGIBLE, "free GiB of disk")
+    cluster.refuses_placement(bound("w2", "a"), "disk")
 
 
 def test_a_training_has_its_gpu_alone_though_it_says_what_vram_it_needs():
     some = Needs(gpus=1, vram_bytes=4 * 2**30)
     cluster = given(node("a", gpus=1), item("t", "training", needs=some), item("w", needs=some))
     cluster.do(bound("w", "a", ("gpu0",)))
-    cluster.refuses(bound("t", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
+    cluster.refuses_placement(bound("t", "a", ("gpu0",)), "gpu", 0)
     cluster.do(completed("w"), bound("t", "a", ("gpu0",)), item("w2", needs=some))
-    cluster.refuses(bound("w2", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
+    cluster.refuses_placement(bound("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def test_a_gpu_is_shared_by_so_many_slots_and_no_more():
@@ -195,7 +196,7 @@ def test_a_gpu_is_shared_by_so_many_slots_and_no_more():
     cluster = given(setting("limits", Limits(jobs_per_gpu=2)), node("a", gpus=1))
     cluster.do(*(item(f"w{n}", needs=little) for n in range(3)))
     cluster.do(bound("w0", "a", ("gpu0",)), bound("w1", "a", ("gpu0",)))
-    cluster.refuses(bound("w2", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
+    cluster.refuses_placement(bound("w2", "a", ("gpu0",)), "gpu", 0)
 
 
 def with_strangers(gib: int):
@@ -207,15 +208,15 @@ def with_strangers(gib: int):
 def test_what_strangers_hold_on_a_gpu_is_not_free_and_it_is_nobodys_whole_gpu():
     cluster = given(with_strangers(gib=8), item("big", needs=Needs(gpus=1, vram_bytes=20 * 2**30)))
     cluster.do(item("small", needs=Needs(gpus=1, vram_bytes=15 * 2**30)), item("whole", needs=Needs(gpus=1)))
-    cluster.refuses(bound("big", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
-    cluster.refuses(bound("whole", "a", ("gpu0",)), Code.INELIGIBLE, "0 free GPUs")
+    cluster.refuses_placement(bound("big", "a", ("gpu0",)), "gpu", 0)
+    cluster.refuses_placement(bound("whole", "a", ("gpu0",)), "gpu", 0)
     cluster.do(bound("small", "a", ("gpu0",)))
 
 
 def test_a_drained_gpu_takes_nothing_its_neighbour_does_and_it_comes_back_by_itself():
     cluster = given(node("a", gpus=2), DrainGpu("a", "gpu0", True, "xid 79", 5_000))
     cluster.do(item("w1", needs=Needs(gpus=2)), item("w2", needs=Needs(gpus=1)))
-    cluster.refuses(bound("w1", "a", ("gpu0", "gpu1")), Code.INELIGIBLE, "1 free GPUs", "gpu0 is out", "xid 79")
+    cluster.refuses_placement(bound("w1", "a", ("gpu0", "gpu1")), "gpu", 1, "gpu0", "xid 79")
     cluster.do(bound("w2", "a", ("gpu1",)), completed("w2"))
     cluster.after(4_999, beating=("a",))
     cluster.refuses(bound("w1", "a", ("gpu0", "gpu1")), Code.INELIGIBLE)
@@ -228,7 +229,7 @@ def test_a_drain_without_an_end_is_lifted_by_hand_and_a_faulty_gpu_is_named_besi
     gpus = (replace(faulty.facts.gpus[0], fault="ecc: 3 errors"), faulty.facts.gpus[1])
     cluster = given(replace(faulty, facts=replace(faulty.facts, gpus=gpus)), DrainGpu("a", "gpu1", True))
     cluster.when(item("w", needs=Needs(gpus=1))).after(100_000, beating=("a",))
-    cluster.refuses(bound("w", "a", ("gpu1",)), Code.INELIGIBLE, "gpu0 is out (ecc", "gpu1 is out (drained: by an op")
+    cluster.refuses_placement(bound("w", "a", ("gpu1",)), "gpu", "gpu0", "ecc", "gpu1")
     assert cluster.do(DrainGpu("a", "gpu1", False)) is False
     assert cluster.do(DrainGpu("a", "gpu1", False)) is False
     cluster.do(bound("w", "a", ("gpu1",)))
@@ -255,7 +256,7 @@ def test_only_a_gpu_that_the_peer_has_is_drained_and_not_too_many():
     cluster.do(many, *(DrainGpu("a", f"gpu{n}", True) for n in range(64)))
     named = replace(many, facts=replace(many.facts, gpus=(Gpu("another", "L4", 1),)))
     cluster.do(named)
-    cluster.refuses(DrainGpu("a", "another", True), Code.LIMIT, "64 drained")
+    cluster.refuses(DrainGpu("a", "another", True), Code.LIMIT, 64)
     cluster.refuses(DrainGpu("a", "gpu64", True), Code.NOT_FOUND)
 
 
@@ -265,14 +266,14 @@ def test_a_job_for_two_gpus_is_placed_on_two_whole_ones_and_on_no_parts_of_one()
     cluster = given(node("a"))
     for gpus, needed, why in (
         ((*whole, *parts), 2, ""),
-        ((whole[0], *parts), 2, "1 free whole GPUs that fit, 2 are needed"),
+        ((whole[0], *parts), 2, "gpu"),
         (parts, 1, ""),
     ):
         peer = cluster.state.peers["a"]
         peer = replace(peer, facts=replace(peer.facts, gpus=gpus))
         found = placement_obstacle(peer, "selfplay", Needs(gpus=needed), (), Limits())
-        assert why in (found.detail if found else ""), gpus
-        assert bool(found) is bool(why)
+        assert (found.code if found else "") == why, gpus
+        assert found is None or mentions(found.detail, 1, 2)
         assert len(placeable_gpus(peer, "selfplay", Needs(gpus=1), (), Limits())) == len(gpus)
 
 

@@ -16,6 +16,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
 from statemachine.work.project_versions import LISTED, PROJECT, in_use, with_version
+from tests.support.message_values import words_in
 from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")
@@ -40,7 +41,7 @@ def test_a_node_that_cannot_build_a_version_gets_jobs_of_the_next_one():
     cluster = given(RaiseFeatureLevel(3), node("a", slots=2), setting("project/othello", BOTH))
     cluster.do(setting(f"template/{TEMPLATE}", PROGRAM), item("w1"))
     cluster.do(RecordHeartbeats((Beat("a", 1, programs={OLD.digest: "its build failed", "other": "no tree"}),)))
-    cluster.refuses(bound("w1", "a"), Code.INELIGIBLE, "its build failed")
+    cluster.refuses_placement(bound("w1", "a"), "program", "its build failed")
     cluster.do(node("b"), item("w2"), bound("w2", "b"))
     cluster.do(setting("project/othello", replace(BOTH, selected=NEW.digest)), bound("w1", "a"))
     assert cluster.job("w1").version == NEW.digest
@@ -58,8 +59,8 @@ def test_a_job_without_a_known_project_has_no_version(template):
 @pytest.mark.parametrize(
     ("name", "value", "why"),
     [
-        ("project/othello", replace(BOTH, selected="c" * 64), "none of its versions"),
-        ("template/play", replace(PROGRAM, tree="/opt/othello"), "from one of them"),
+        ("project/othello", replace(BOTH, selected="c" * 64), "c" * 12),
+        ("template/play", replace(PROGRAM, tree="/opt/othello"), r"tree.*project|project.*tree"),
     ],
 )
 def test_what_contradicts_itself_is_refused(name, value, why):
@@ -74,7 +75,7 @@ def test_versions_wait_for_their_feature_level():
 
 
 def test_a_version_is_called_by_its_digest_and_commit():
-    assert OLD.title == f"{'a' * 12} of commit {'a' * 10}"
+    assert words_in(OLD.title) >= {"a" * 12, "a" * 10}
     assert replace(OLD, clean=False).title == f"{OLD.title}-dirty"
     assert replace(OLD, commit="", clean=False).title == "a" * 12
 
@@ -106,9 +107,9 @@ def test_versions_of_jobs_that_are_not_over_are_used():
 def test_a_listed_version_is_not_forgotten_and_has_as_many_copies_as_a_model():
     cluster = given(RaiseFeatureLevel(3), *(node(name, labels=("storage",)) for name in "abc"))
     cluster.do(RegisterArtifact(OLD.digest, 500, PROJECT, "", "a"), setting("project/othello", BOTH))
-    cluster.refuses(ForgetArtifact(OLD.digest), Code.CONFLICT, "a version of a project")
+    cluster.refuses(ForgetArtifact(OLD.digest), Code.CONFLICT, OLD.digest, "project")
     assert len(replication.plan_copies(cluster.state).copies) == 1
     cluster.do(AddHolder(OLD.digest, "b"))
-    cluster.refuses(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, "2 are wanted")
+    cluster.refuses(ReleaseHolder(OLD.digest, "a"), Code.CONFLICT, 2)
     cluster.do(setting("artifacts", Artifacts(copies={PROJECT: 1})), ReleaseHolder(OLD.digest, "a"))
     cluster.do(setting("project/othello", ProjectVersions((NEW,), NEW.digest)), ForgetArtifact(OLD.digest))

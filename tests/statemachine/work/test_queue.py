@@ -12,6 +12,7 @@ from statemachine.schema.jobs import Desired
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Limits, Retention
 from statemachine.types import Needs
+from tests.support.message_values import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -47,12 +48,12 @@ def test_the_same_item_again_is_answered_and_not_queued_twice():
 @pytest.mark.parametrize("other", [{"priority": 51}, {"config": "hex8_3p"}, {"params": {"seed": "1"}}, {"ttl_ms": 1}])
 def test_an_id_with_other_content_is_refused(other):
     same = {"work": "w1", "work_type": "selfplay", "config": "square8_2p"}
-    given(item("w1")).refuses(AddWork(**{**same, **other}), Code.CONFLICT, "'w1'", "another id")
+    given(item("w1")).refuses(AddWork(**{**same, **other}), Code.CONFLICT, "'w1'")
 
 
 def test_each_type_and_config_has_a_queue_bound_of_its_own_so_none_starves_another():
     cluster = given(setting("limits", Limits(pending_per_class=2)), item("w1"), item("w2"))
-    cluster.refuses(item("w3"), Code.LIMIT, "2 items", "selfplay square8_2p")
+    cluster.refuses(item("w3"), Code.LIMIT, 2, "selfplay", "square8_2p", "limits.pending_per_class")
     cluster.do(item("t1", "training"), item("h1", config="hex8_3p"), item("w1"))
     cluster.do(claimed("c1"), item("w3"))
 
@@ -69,7 +70,7 @@ def test_two_open_items_never_hold_one_unique_name():
 def test_an_item_that_could_never_run_is_refused_at_the_door():
     cluster = given(template())
     cluster.refuses(item("w1", template="walk"), Code.INVALID, "template/walk")
-    cluster.refuses(item("w1", depends_on=("w0", "w1")), Code.INVALID, "'w1'", "itself")
+    cluster.refuses(item("w1", depends_on=("w0", "w1")), Code.INVALID, "'w1'")
     cluster.do(item("w1", template="run"))
 
 
@@ -101,7 +102,7 @@ def test_an_item_that_waits_longer_than_its_time_to_live_expires_with_the_reason
     assert cluster.status("w1") == "pending"
     cluster.after(1)
     assert cluster.status("w1") == "expired"
-    assert "its time to live was 5000 ms" in cluster.state.work["w1"].reason
+    assert mentions(cluster.state.work["w1"].reason, 5_000)
     assert cluster.events("WorkExpired") == ["w1"]
 
 
@@ -149,7 +150,7 @@ def test_an_item_is_not_retried_while_it_runs_or_after_it_was_counted():
 
 def test_a_cancelled_item_is_not_run_a_second_time_while_its_process_is_still_stopping():
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"), CancelWork("w1"))
-    cluster.refuses(RetryWork("w1"), Code.CONFLICT, "'w1.1'", "still stopping")
+    cluster.refuses(RetryWork("w1"), Code.CONFLICT, "'w1.1'")
     cluster.do(failed("w1", "stopped"), RetryWork("w1"), bound("w1", "a"))
 
 

@@ -1,0 +1,130 @@
+"""The wording of representative refusals and alerts of the state machine."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+
+from statemachine import snapshot_format
+from statemachine.alarms.current import alarms
+from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact, ReleaseHolder
+from statemachine.commands.branches import BranchSpec, StartBranches
+from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
+from statemachine.commands.jobs import ReportJob
+from statemachine.commands.matches import RecordMatch
+from statemachine.commands.models import PromoteModel
+from statemachine.commands.peers import RemovePeer
+from statemachine.commands.searches import StartSearch
+from statemachine.commands.tokens import CreateToken
+from statemachine.commands.work import CancelWork, RetryWork
+from statemachine.errors import Rejected
+from statemachine.replica import why_no_leader
+from statemachine.types import Dimension, Evidence, Needs, Scope
+from tests.support.state_machine import (
+    CONFIG,
+    Step,
+    bound,
+    completed,
+    digest_of,
+    failed,
+    game_config,
+    given,
+    item,
+    node,
+    pairs,
+    participant,
+    started,
+    trained,
+)
+
+MODEL, GAMES = digest_of("model"), digest_of("games")
+RUNNING = (node("a"), item("w", max_attempts=1), bound("w", "a"), started("w"))
+STORED = (node("a"), RegisterArtifact(GAMES, 500, "games", CONFIG, "a"))
+CHAMPION = (*trained("model"), PromoteModel(CONFIG, MODEL, "", Evidence("initial")))
+
+
+def placement(needs: Needs) -> tuple[Step, ...]:
+    return node("a"), item("w", needs=needs), bound("w", "a")
+
+
+#: The last step of each case is refused.
+REFUSALS: dict[str, tuple[Step, ...]] = {
+    "unknown work item": (CancelWork("w"),),
+    "work ID in use": (item("w"), item("w", priority=1)),
+    "dependency on itself": (item("w", depends_on=("w",)),),
+    "unknown dependency": (RaiseFeatureLevel(3), item("w", depends_on=("typo",))),
+    "retry of running work": (*RUNNING, RetryWork("w")),
+    "stale fence": (*RUNNING, ReportJob("w.1", 7, "running")),
+    "self-play without games": (*RUNNING, completed("w", games=0)),
+    "too few CPU slots": placement(Needs(cpu_slots=8)),
+    "too little RAM": placement(Needs(ram_bytes=65 * 2**30)),
+    "no GPU": placement(Needs(gpus=1)),
+    "node not allowed": placement(Needs(peers=("b", "c"))),
+    "removal of a live node": (node("a"), RemovePeer("a")),
+    "node ID in use": (node("a"), node("a", boot="other", address="http://other:8770")),
+    "feature level not supported": (node("a"), RaiseFeatureLevel(2)),
+    "unknown setting": (ChangeSetting("timeout", "{}"),),
+    "inconsistent setting": (ChangeSetting("timing", '{"heartbeat_ms": 30000}'),),
+    "reserved token name": (CreateToken("root", Scope.READ, digest_of("secret")),),
+    "node token without a node": (CreateToken("t", Scope.NODE, digest_of("secret")),),
+    "release of the last copy": (*STORED, ReleaseHolder(GAMES, "a")),
+    "deletion of the champion": (*CHAMPION, ForgetArtifact(MODEL)),
+    "promotion without a gauntlet": (
+        *CHAMPION,
+        *trained("new"),
+        PromoteModel(CONFIG, digest_of("new"), MODEL, Evidence("initial")),
+    ),
+    "verdict without games": (
+        *trained("model"),
+        StartGauntlet("g", CONFIG, MODEL, "random"),
+        ConcludeGauntlet("g", "accepted", Evidence("gauntlet", "g")),
+    ),
+    "match without games": (RecordMatch("m", CONFIG, pairs("heuristic", "random")),),
+    "match against itself": (RecordMatch("m", CONFIG, pairs("random", "random", wins=1)),),
+    "match of an unknown model": (RecordMatch("m", CONFIG, pairs(participant("model"), "random", wins=1)),),
+    "empty search range": (RaiseFeatureLevel(2), StartSearch("s", (Dimension("x", "1", "1"),))),
+    "branch without a champion": (
+        RaiseFeatureLevel(3),
+        game_config(),
+        StartBranches((BranchSpec(f"{CONFIG}.b", CONFIG, "b"),)),
+    ),
+}
+
+ALERTS: dict[str, tuple[Step, ...]] = {
+    "failed work": (*RUNNING, failed("w")),
+    "missing template": (game_config(),),
+    "nodes not ready": tuple(node(name, not_ready="low disk") for name in "abcd"),
+    "champion without a holder": CHAMPION,
+}
+
+
+def test_refusals(snapshot) -> None:
+    lines = []
+    for case, (*setup, step) in REFUSALS.items():
+        result = given(*setup).when(step).last
+        assert isinstance(result, Rejected), case
+        lines.append(f"{case} [{result.code}]: {result.detail}")
+    assert "\n".join(lines) == snapshot
+
+
+def test_alerts(snapshot) -> None:
+    lines = []
+    for case, steps in ALERTS.items():
+        (alert,) = alarms(given(*steps).state)
+        lines.append(f"{case} [{alert.kind}]: {alert.sentence}")
+    assert "\n".join(lines) == snapshot
+
+
+def test_reasons_for_a_missing_leader(snapshot) -> None:
+    assert "\n".join(why_no_leader(["a", "b", "c"], heard) for heard in ({"a"}, {"a", "b"})) == snapshot
+
+
+def test_damaged_snapshot_files(snapshot) -> None:
+    lines = []
+    for content in (b"GIF89a..", snapshot_format.MAGIC + b"\xff" * 4, snapshot_format.MAGIC + b"\0\0\0\x09short"):
+        with pytest.raises(snapshot_format.SnapshotDamaged) as error:
+            snapshot_format.read_header(io.BytesIO(content))
+        lines.append(str(error.value))
+    assert "\n".join(lines) == snapshot
