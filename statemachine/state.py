@@ -167,7 +167,7 @@ class State:
         return self._voters.get(VOTERS_KEY) or Voters(0, "", ())
 
     def config(self, key: str) -> GameConfig | None:
-        return cast("GameConfig | None", self._keyed.get(f"config/{key}"))
+        return self._keyed.get(f"config/{key}")  # type: ignore[return-value]  # `cast` would double the cost
 
     def configs(self) -> Mapping[str, GameConfig]:
         """Configured games by key, in the order of their names."""
@@ -187,7 +187,7 @@ class State:
         return cast(Mapping[str, S], found)
 
     def template(self, name: str) -> Template | None:
-        return cast("Template | None", self._keyed.get(f"template/{name}"))
+        return self._keyed.get(f"template/{name}")  # type: ignore[return-value]  # `cast` would double the cost
 
     def templates(self) -> Mapping[str, Template]:
         """All templates by name."""
@@ -442,12 +442,14 @@ class Txn:
 
     def subject(self, row: AddWork | Job) -> dict[str, str]:
         """By what events of an item and its jobs are found: its type and its config."""
-        return self.told(type=row.work_type, config=row.config)
+        return {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= TOLD_LEVEL else {}
 
     def emit(self, kind: str, key: str, **detail: str) -> None:
         """Append an event to the ring: what happened, in the past tense. Empty details are left out."""
         if "" in detail.values():
-            detail = {k: v for k, v in detail.items() if v}
+            for name in [*detail]:
+                if not detail[name]:
+                    del detail[name]
         self.event_seq = seq = self.event_seq + 1
         self._events[str(seq)] = Event(seq, self.index, self.now_ms, kind, key, detail)
         self.written.append((kind, key, detail))

@@ -64,7 +64,9 @@ def speed_of(state: State, game: str, device: str) -> int:
 
 def count(txn: Txn, job: Job) -> None:
     """Add a job that ends now to what its config has spent."""
-    if txn.cluster.feature_level < LEVEL:
+    level = txn.cluster.feature_level
+    # Spending is only ever compared between configs, so from level 4 on a job without a config is not counted.
+    if level < LEVEL or (level >= 4 and not job.config):
         return
     row, more = totals_of(txn, job.config), of_job(txn.state, job)
     txn.totals.put(job.config, replace(row, spent=added(row.spent or Spent(), more)))

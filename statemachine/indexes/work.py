@@ -183,11 +183,11 @@ class WorkIndexes(DeadlineQueue):
             update_members(self.gauntlet_work, spec.gauntlet, key, by)
 
     def _group(self, work_type: str, config: str) -> WorkClass:
-        configs = self.classes.setdefault(work_type, {})
-        group = configs.get(config)
-        if group is None:
-            group = configs[config] = WorkClass(work_type, config)
-        return group
+        try:
+            return self.classes[work_type][config]
+        except KeyError:
+            group = self.classes.setdefault(work_type, {})[config] = WorkClass(work_type, config)
+            return group
 
     def _forget_empty(self, work_type: str, config: str, group: WorkClass) -> None:
         if group.live or any(group.counts.values()):
@@ -207,7 +207,9 @@ class WorkIndexes(DeadlineQueue):
         was = old is not None and old.actual in LIVE_JOB
         now = new is not None and new.actual in LIVE_JOB
         if was != now:
-            self._stop(old, new)
+            live = new if now else old
+            if live is not None and live.desired is _STOP:
+                self._stop(old, new)
             group = self._group(row.work_type, row.config)
             if now:
                 group.live += 1

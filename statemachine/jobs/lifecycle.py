@@ -216,8 +216,9 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         outputs=cmd.outputs,
         exit_code=cmd.exit_code,
     )
-    speeds.record(txn, row, cmd.counts.get("games", 0))
-    usage.count(txn, row, cmd.counts.get("games", 0))
+    game_count = cmd.counts.get("games", 0)
+    speeds.record(txn, row, game_count)
+    usage.count(txn, row, game_count)
     spending.count(txn, row)
     if row.stop_class:
         quarantine.count_failure(txn, row.peer)
@@ -230,7 +231,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         return {"published": False}
     check_result(txn, work, cmd)
     txn.work.change(
-        work.work,
+        row.work,
         status=_COMPLETED,
         finished_at_ms=now,
         counts=cmd.counts,
@@ -242,7 +243,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
     for output in cmd.outputs:
         artifact_registry.register_output(txn, output, work, done)
     count_result(txn, work, cmd)
-    hand_over(txn, work.work)
+    hand_over(txn, row.work)
     games = txn.told(games=str(cmd.counts.get("games", "")))
     txn.emit("WorkCompleted", row.work, job=row.job, peer=row.peer, type=row.work_type, config=row.config, **games)
     return {"published": True}
@@ -264,7 +265,9 @@ def check_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
 def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     """Add the attempt's totals to its config, and its match to the table and the gauntlet."""
     spec = work.spec
-    if searches.evaluates_candidate(txn, work.work):
+    if cmd.match is None and spec.work_type not in ("selfplay", "training"):
+        return
+    if searches.evaluates_candidate(txn, spec.work):
         # A player with other parameters each time has no strength of its own.
         return
     if cmd.match is not None:
@@ -296,10 +299,9 @@ def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
             # Imported games may have been removed from the total while the training ran.
             games = min(games, row.games)
         row = replace(row, training_jobs=row.training_jobs + 1, games_at_training=games)
-    elif cmd.match is not None:
-        row = replace(row, evaluation_games=row.evaluation_games + games_of(cmd.match.tally))
     else:
-        return
+        assert cmd.match is not None
+        row = replace(row, evaluation_games=row.evaluation_games + games_of(cmd.match.tally))
     txn.totals.put(spec.config, row)
 
 

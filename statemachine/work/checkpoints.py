@@ -91,6 +91,8 @@ def prune(txn: Txn, row: Artifact) -> None:
 
 def drop(txn: Txn, work: Work) -> None:
     """Delete the artifact rows of an item's checkpoints. The rows of ended jobs stay as they are."""
+    if work.grants == 1 and (job := txn.jobs.get(work.job)) is not None and not job.outputs:
+        return  # the usual case for every completed job, and much cheaper to check
     for row in kept(txn.state, work):
         txn.artifacts.delete(row.digest)
 

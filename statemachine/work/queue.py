@@ -79,7 +79,8 @@ def add(
         raise Refused(Code.INVALID, f"no setting template/{cmd.template} exists; add it or name another template")
     if cmd.work in cmd.depends_on:
         raise Refused(Code.INVALID, f"work {cmd.work!r} depends on itself")
-    refuse_hopeless(txn, cmd)
+    if cmd.depends_on:
+        refuse_hopeless(txn, cmd)
     now = txn.now_ms
     txn.work.put(
         cmd.work,
@@ -152,6 +153,8 @@ def take_outputs(txn: Txn, row: Work) -> str:
 
 def hand_over(txn: Txn, maker: str) -> None:
     """An item has completed: those that take its files get them, or are cancelled when it did not make them."""
+    if maker not in txn.state.index.dependents:
+        return
     for row in waiting_for(txn, maker):
         if missing := take_outputs(txn, row):
             cancel(txn, CancelWork(row.work, missing[:256]))
@@ -268,7 +271,7 @@ def claim_answer(state: State, job: Job, row: Work) -> dict[str, object]:
     return {
         "job": job.job,
         "fence": job.fence,
-        "work": row.work,
+        "work": spec.work,
         "work_type": spec.work_type,
         "config": spec.config,
         "params": speeds.params_of(row, job),
@@ -327,11 +330,18 @@ def grant(txn: Txn, row: Work, *, peer: str, incarnation: int, claim: str, gpus:
     spec = row.spec
     timing = txn.state.timing
     now = txn.now_ms
-    name = f"{row.work}.{row.grants + 1}"
+    name = f"{spec.work}.{row.grants + 1}"
     sharers = speeds.sharers(txn, peer, gpus)
+    games: int | UnsetType = UNSET
+    if "games" in spec.params:
+        games = speeds.games_for(txn, spec, speeds.device_of(txn.state, peer, gpus, claim), sharers)
+    version: str | UnsetType = row.reproduces.version if row.reproduces else ""
+    if not version:
+        template = txn.state.template(spec.template)
+        version = project_versions.selected_for(txn.state, template, spec.config) if template is not None else UNSET
     job = Job(
         job=name,
-        work=row.work,
+        work=spec.work,
         work_type=spec.work_type,
         config=spec.config,
         peer=peer,
@@ -347,14 +357,13 @@ def grant(txn: Txn, row: Work, *, peer: str, incarnation: int, claim: str, gpus:
         claim=claim,
         gpus=gpus,
         placed=placed,
-        games=speeds.games_for(txn, spec, speeds.device_of(txn.state, peer, gpus, claim), sharers),
+        games=games,
         sharers=sharers if sharers > 1 else UNSET,
-        version=(row.reproduces.version if row.reproduces else "")
-        or project_versions.selected_for(txn.state, txn.state.template(spec.template), spec.config),
+        version=version,
     )
     txn.jobs.put(name, job)
-    txn.work.change(row.work, status=_CLAIMED, job=name, grants=row.grants + 1)
-    txn.emit("WorkClaimed", row.work, job=name, peer=peer, **txn.subject(row.spec))
+    txn.work.change(spec.work, status=_CLAIMED, job=name, grants=row.grants + 1)
+    txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.subject(spec))
     return job
 
 
