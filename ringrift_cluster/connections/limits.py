@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import http
 import resource
+import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -132,8 +133,11 @@ def with_room_for_files(limits: ConnectionLimits) -> ConnectionLimits:
 class Connections:
     """All connections of one server. Runs on its event loop."""
 
-    def __init__(self, limits: ConnectionLimits = ConnectionLimits()) -> None:
+    def __init__(
+        self, limits: ConnectionLimits = ConnectionLimits(), clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self.limits = limits
+        self.clock = clock
         self.refusals: Counter[str] = Counter()
         self.open: dict[Connection, None] = {}
         #: without a request in progress, longest first; those that never made one apart
@@ -181,7 +185,11 @@ class Connections:
 
     def _look(self, loop: asyncio.AbstractEventLoop) -> None:
         self._sweep = loop.call_later(SWEEP_S, self._look, loop) if self.open else None
-        now = loop.time()
+        self.sweep()
+
+    def sweep(self) -> None:
+        """End the connections that exceed a time limit or hold too much unread data."""
+        now = self.clock()
         unread: list[tuple[int, Connection]] = []
         for connection in list(self.open):
             size = connection.poll(now, self.limits)
@@ -223,7 +231,7 @@ class Connection(HttpToolsProtocol):
         super().__init__(*args, **kwargs)
         self._head_since: float | None = None
         self._head_bytes = 0
-        self._since = self.loop.time()
+        self._since = self.all.clock()
         self._body_bytes = 0
         #: read since the parser last made something of it
         self._loose_bytes = 0
@@ -268,7 +276,7 @@ class Connection(HttpToolsProtocol):
     def on_message_begin(self) -> None:
         super().on_message_begin()
         self.scope["extensions"] = cast(Any, {BODY_WRITER: self})
-        self._head_since = self.loop.time()
+        self._head_since = self.all.clock()
         self._head_bytes = self._loose_bytes = 0
 
     def on_url(self, url: bytes) -> None:
@@ -299,7 +307,7 @@ class Connection(HttpToolsProtocol):
             self._refused("busy", "too many requests were sent ahead on one connection; wait for the answers")
         self.all.silent.pop(self, None)
         self.all.idle.pop(self, None)
-        self._since = self.loop.time()
+        self._since = self.all.clock()
         self._body_bytes = self._discarded_bytes = 0
         super().on_headers_complete()
         if self.parser.should_upgrade():
@@ -315,7 +323,7 @@ class Connection(HttpToolsProtocol):
 
     def on_response_complete(self) -> None:
         unread_body = self.cycle.more_body and self.cycle.response_complete
-        self._since = self.loop.time()
+        self._since = self.all.clock()
         self.all.idle[self] = None
         super().on_response_complete()
         if unread_body and self.expect_100_continue and not self._body_bytes:
@@ -381,7 +389,7 @@ class Connection(HttpToolsProtocol):
     def _close_slowly(self) -> None:
         # Closed with bytes unread, TCP would reset the connection and take the answer back.
         if self._linger_until is None and self.transport.can_write_eof() and not self.transport.is_closing():
-            self._linger_until = self.loop.time() + LINGER_S
+            self._linger_until = self.all.clock() + LINGER_S
             self._discarded_bytes = 0
             self.flow.resume_reading()
             self.transport.write_eof()
@@ -401,7 +409,8 @@ class Connection(HttpToolsProtocol):
     def poll(self, now: float, limits: ConnectionLimits) -> int:
         """End it when it is too slow; returns the bytes of answers that the other end has not read."""
         if self.transport.is_closing():
-            return 0
+            # A closing transport keeps its socket until its buffer is read. Only with TLS does asyncio limit that time.
+            return self._look_at_answer(now, limits) if self.scheme == "http" else 0
         if self._linger_until is not None:
             if now > self._linger_until:
                 self.transport.abort()
@@ -412,7 +421,9 @@ class Connection(HttpToolsProtocol):
         if self._head_since is not None and now - self._head_since > limits.head_s:
             self.refuse(Problem("request_timeout", f"the headers took over {limits.head_s:g} s"))
         elif not self._in_progress():
-            if now - self._since > (limits.head_s if self in self.all.silent else limits.idle_s):
+            idle_limit_s = limits.head_s if self in self.all.silent else limits.idle_s
+            # A request that has begun gets the whole of `head_s`, however long the connection was idle before it.
+            if self._head_since is None and now - self._since > idle_limit_s:
                 self.transport.close()
         elif self.cycle.more_body and not self.flow.read_paused and TRICKLES not in self.cycle.scope:
             late_s = now - self._since - limits.body_grace_s

@@ -8,10 +8,11 @@ import json
 import resource
 import socket
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import pytest
 import uvicorn
+from uvicorn.server import ServerState
 
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
@@ -19,12 +20,9 @@ from ringrift_cluster.api.limits import ApiLimits
 from ringrift_cluster.connections import limits as module
 from ringrift_cluster.connections.limits import ConnectionLimits, Connections, with_room_for_files
 from statemachine.commands.work import AddWork
-from tests.ringrift_cluster.api.test_server import Server
 from tests.support.memory_replica import MemoryReplica
 
-QUICK = ConnectionLimits(
-    connections=20, head_s=0.3, idle_s=0.6, body_grace_s=0.3, body_bytes_per_s=1000, unread_s=0.5, pipelined=4
-)
+LIMITS = ConnectionLimits(connections=20, pipelined=4)
 
 
 @dataclass
@@ -68,9 +66,23 @@ class Raw:
 
 @dataclass
 class Port:
+    """A server whose clock stands still until the test advances it."""
+
     number: int
-    connections: Connections
-    opened: list[Raw]
+    limits: ConnectionLimits
+    now: float = 0.0
+    opened: list[Raw] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.connections = Connections(self.limits, lambda: self.now)
+
+    def advance(self, seconds: float) -> None:
+        self.now += seconds
+        self.connections.sweep()
+
+    async def received(self, path: bytes) -> None:
+        """Wait until the server has parsed this much of a request's path."""
+        await until(lambda: any(getattr(connection, "url", b"") == path for connection in self.connections.open))
 
     async def open(self) -> Raw:
         raw = Raw(*await asyncio.open_connection("127.0.0.1", self.number, limit=1 << 20))
@@ -83,42 +95,40 @@ class Port:
         return await raw.answer(head=head)
 
 
-async def until(true: Callable[[], bool], what: str) -> None:
-    async with asyncio.timeout(10):
-        while not true():
-            await asyncio.sleep(0.01)
-    assert true(), what
+async def until(condition: Callable[[], object]) -> None:
+    while not condition():
+        await asyncio.sleep(0.001)
 
 
 @contextlib.asynccontextmanager
 async def serving(services: Services, limits: ConnectionLimits) -> AsyncIterator[Port]:
+    """Serve the API without uvicorn's main loop, which takes 0.2 s to stop."""
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    # What nobody reads is to pile up here, not in the kernel.
+    # Unread responses must pile up in the server, not in the kernel.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     listener.bind(("127.0.0.1", 0))
-    connections = Connections(limits)
-    config = uvicorn.Config(
-        create_app(services), http=connections.protocol(), ws="none", loop="asyncio", lifespan="off", log_config=None
+    port = Port(listener.getsockname()[1], limits)
+    config = uvicorn.Config(create_app(services), ws="none", lifespan="off", log_config=None)
+    state, protocol = ServerState(), port.connections.protocol()
+    server = await asyncio.get_running_loop().create_server(
+        lambda: protocol(config=config, server_state=state, app_state={}), sock=listener, backlog=256
     )
-    server = Server(config)
-    task = asyncio.create_task(server.serve(sockets=[listener]))
-    port = Port(listener.getsockname()[1], connections, [])
     try:
-        await until(lambda: server.started, "the server")
         yield port
     finally:
+        server.close()
         for raw in port.opened:
             raw.writer.transport.abort()
-        server.should_exit = True
-        await task
-        listener.close()
+        for connection in list(state.connections):
+            connection.transport.abort()
+        for task in state.tasks:
+            task.cancel()
+        await until(lambda: not state.tasks and not state.connections)
 
 
 @pytest.fixture
-async def port(services: Services, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Port]:
-    monkeypatch.setattr(module, "SWEEP_S", 0.05)
-    monkeypatch.setattr(module, "LINGER_S", 0.2)
-    async with serving(services, QUICK) as made:
+async def port(services: Services) -> AsyncIterator[Port]:
+    async with serving(services, LIMITS) as made:
         yield made
 
 
@@ -256,30 +266,55 @@ class TestWhatIsUnusual:
 
 
 class TestSlowAndSilent:
-    async def test_headers_that_trickle_are_ended_in_time(self, port: Port) -> None:
+    @pytest.mark.parametrize("reused", [False, True])
+    async def test_headers_that_trickle_are_ended_in_time(self, port: Port, reused: bool) -> None:
+        """The time for the headers starts with their first byte, also just before the idle limit."""
         raw = await port.open()
-        raw.say("GET /ready HT")
+        await until(lambda: port.connections.open)
+        if reused:
+            raw.say(f"{GET}\r\n")
+            await raw.answer()
+        port.advance((LIMITS.idle_s if reused else LIMITS.head_s) - 1)
+        raw.say("GET /status HT")
+        await port.received(b"/status")
+        port.advance(LIMITS.head_s - 1)
+        assert not port.connections.refusals
+        port.advance(2)
         assert (await raw.answer()).problem == (408, "request_timeout")
         assert await raw.ended() == b""
+        port.advance(module.LINGER_S + 1)
+        await until(lambda: not port.connections.open)
 
     async def test_a_body_that_trickles_is_ended_and_changes_nothing(self, port: Port, replica: MemoryReplica) -> None:
         before = replica.machine.index
         raw = await port.open()
         raw.say(f'{ADD}content-length: 5000\r\n\r\n{{"work_type"')
+        await port.received(b"/work/add")
+        port.advance(LIMITS.body_grace_s)
+        assert not port.connections.refusals
+        port.advance(1)
         assert (await raw.answer()).problem == (408, "request_timeout")
         assert await raw.ended() == b""
         assert replica.machine.index == before
 
-    async def test_silence_is_ended_before_and_after_a_request(self, port: Port) -> None:
+    async def test_silence_is_ended_before_and_after_a_request(
+        self, port: Port, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        # This test relies on the server's own timer for the sweeps.
+        monkeypatch.setattr(module, "SWEEP_S", 0.005)
         silent = await port.open()
         blank = await port.open()
         blank.say("\r\n")
         served = await port.open()
         served.say(f"{GET}\r\n")
         await served.answer()
-        for raw in (silent, blank, served):
+        port.now += LIMITS.head_s + 1
+        for raw in (silent, blank):
             assert await raw.ended() == b""
-        await until(lambda: not port.connections.open, "all gone")
+        assert [connection.closed for connection in port.connections.idle] == [False]
+        port.now += LIMITS.idle_s
+        assert await served.ended() == b""
+        await until(lambda: not port.connections.open)
 
     async def test_a_crowd_does_not_keep_anybody_out(self, port: Port) -> None:
         busy = await port.open()
@@ -288,36 +323,43 @@ class TestSlowAndSilent:
         for _ in range(100):
             await port.open()
         assert (await port.ask(f"{GET}\r\n")).status == 200
-        assert len(port.connections.open) <= QUICK.connections
+        assert len(port.connections.open) <= LIMITS.connections
         assert port.connections.refusals["too_many_connections"] >= 80
         assert not busy.reader.at_eof()
 
-    async def test_an_answer_that_nobody_reads_is_not_kept(self, port: Port, replica: MemoryReplica) -> None:
-        replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(900)))
+    @pytest.mark.parametrize("connection", ["keep-alive", "close"])
+    async def test_an_answer_that_nobody_reads_is_not_kept(
+        self, port: Port, replica: MemoryReplica, connection: str
+    ) -> None:
+        replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500)))
         raw = await port.open()
         raw.writer.transport.pause_reading()
-        raw.say("GET /state/dump HTTP/1.1\r\nhost: x\r\n\r\n")
-        await until(lambda: port.connections.refusals["unread"] > 0, "an end")
+        raw.say(f"GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\nconnection: {connection}\r\n\r\n")
+        await until(lambda: port.connections.idle)
+        port.advance(0)
+        port.advance(LIMITS.unread_s)
+        assert not port.connections.refusals
+        port.advance(1)
+        assert port.connections.refusals == {"unread": 1}
 
 
 class TestTogether:
-    async def test_unread_answers_of_all_together_are_bounded(
-        self, services: Services, replica: MemoryReplica, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_unread_answers_of_all_together_are_bounded(self, services: Services, replica: MemoryReplica) -> None:
         replica.run(*(AddWork(work=f"d-{n}", work_type="export", params={"x": "y" * 4000}) for n in range(500)))
-        monkeypatch.setattr(module, "SWEEP_S", 0.05)
-        async with serving(services, replace(QUICK, unread_s=60.0, unread_bytes=3_000_000)) as port:
-            for _ in range(18):
+        async with serving(services, replace(LIMITS, unread_bytes=3_000_000)) as port:
+            for _ in range(4):
                 raw = await port.open()
                 raw.writer.transport.pause_reading()
                 raw.say("GET /work?limit=1000 HTTP/1.1\r\nhost: x\r\n\r\n")
-            await until(lambda: port.connections.refusals["too_much_unread"] > 0, "an end")
+            await until(lambda: len(port.connections.idle) == 4)
+            port.advance(0)
+            assert port.connections.refusals == {"too_much_unread": 3}
             answer = await port.ask(f"{GET}\r\n")
             assert answer.status == 200
 
     async def test_bodies_that_are_gathered_share_a_bound(self, services: Services, replica: MemoryReplica) -> None:
         services.limits = ApiLimits(bodies_bytes=300_000)
-        async with serving(services, QUICK) as port:
+        async with serving(services, LIMITS) as port:
             before = replica.machine.index
             slow = [await port.open() for _ in range(3)]
             for raw in slow:
@@ -328,7 +370,7 @@ class TestTogether:
             for raw in slow:
                 raw.writer.transport.abort()
             await asyncio.gather(*answers, return_exceptions=True)
-            await until(lambda: services.load.gathered_bytes == 0, "the bodies to be let go")
+            await until(lambda: services.load.gathered_bytes == 0)
             assert replica.machine.index == before
 
 
