@@ -22,7 +22,8 @@ def alarms(state: State) -> Iterator[Alarm]:
 def _last_copies(state: State) -> Iterator[Alarm]:
     """Report nodes that cannot be removed because their files could not be copied, and what they cost."""
     stuck = []
-    for peer in state.peers.values():
+    for name in sorted(state.index.draining_or_dead):
+        peer = state.peers[name]
         since_ms = _leaving_since_ms(state, peer)
         if since_ms is None or not (rows := last_copies.on_node(state, peer.peer)):
             continue

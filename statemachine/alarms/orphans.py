@@ -12,10 +12,10 @@ MAX_NAMED = 3
 
 
 def alarms(state: State) -> Iterator[Alarm]:
-    """Report the orphans on reachable nodes and in their buckets. O(nodes)."""
+    """Report the orphans on reachable nodes and in their buckets."""
     files = {
         holder: count
-        for peer in state.peers.values()
+        for peer in (state.peers[name] for name in sorted(state.index.with_orphans))
         if peer.orphans and peer.status in REACHABLE
         for holder, count in peer.orphans.items()
     }

@@ -55,9 +55,8 @@ class CopyPlan(Struct, frozen=True):
 
 def designated_storage(state: State) -> list[Peer]:
     """Return the nodes with the storage label, or the voters if there are none, whatever their status."""
-    label = state.artifact_rules.storage_label
-    labelled = [p for p in state.peers.values() if label in p.facts.labels]
-    return labelled or [p for p in state.peers.values() if p.role == "voter"]
+    names = state.index.labelled.get(state.artifact_rules.storage_label) or state.index.voter_peers
+    return [state.peers[name] for name in sorted(names)]
 
 
 def storage_nodes(state: State) -> dict[str, Peer]:

@@ -16,6 +16,13 @@ class PeerIndexes:
         self.store_nodes: dict[str, set[str]] = {}
         #: peers that say why they take no work, whatever their status
         self.not_ready: set[str] = set()
+        #: by label: the peers that have it, whatever their status
+        self.labelled: dict[str, set[str]] = {}
+        #: peers that joined with the role of a voter
+        self.voter_peers: set[str] = set()
+        self.draining_or_dead: set[str] = set()
+        #: peers that report files of another cluster
+        self.with_orphans: set[str] = set()
         #: by template or version of a project: the peers where it cannot run, whatever their status
         self.lacking: dict[str, set[str]] = {}
 
@@ -23,6 +30,12 @@ class PeerIndexes:
         if old is None or new is None or old.facts is not new.facts:
             self._label(key, old, new)
             (self.not_ready.add if new is not None and new.facts.not_ready else self.not_ready.discard)(key)
+        for members, belongs in (
+            (self.voter_peers, new is not None and new.role == "voter"),
+            (self.draining_or_dead, new is not None and (new.draining or new.status is PeerStatus.DEAD)),
+            (self.with_orphans, new is not None and bool(new.orphans)),
+        ):
+            (members.add if belongs else members.discard)(key)
         if (old and old.programs) is not (new and new.programs):
             for name in old.lacking if old is not None else ():
                 self.lacking[name].discard(key)
@@ -43,12 +56,14 @@ class PeerIndexes:
         return True
 
     def _label(self, key: str, old: Peer | None, new: Peer | None) -> None:
-        """Keep in step which peers have access to which object store."""
-        had = {label for label in old.facts.labels if label.startswith(STORE)} if old is not None else set()
-        has = {label for label in new.facts.labels if label.startswith(STORE)} if new is not None else set()
-        for store in has - had:
-            self.store_nodes.setdefault(store, set()).add(key)
-        for store in had - has:
-            self.store_nodes[store].discard(key)
-            if not self.store_nodes[store]:
-                del self.store_nodes[store]
+        """Keep in step which peers have which label, and so access to which object store."""
+        had = set(old.facts.labels) if old is not None else set()
+        has = set(new.facts.labels) if new is not None else set()
+        for index, prefix in ((self.labelled, ""), (self.store_nodes, STORE)):
+            for label in sorted(label for label in has ^ had if label.startswith(prefix)):
+                if label in has:
+                    index.setdefault(label, set()).add(key)
+                    continue
+                index[label].discard(key)
+                if not index[label]:
+                    del index[label]
