@@ -29,8 +29,9 @@ async def test_an_act_is_recorded_under_the_name_of_the_token_that_asks(
     caller = Caller("admin", Scope.ADMIN)
     guarded.authorizer.authorize_command(caller, RecordAct("admin", "backup", "all"))
     for forged in (RecordAct("alice", "backup", "all"), Once("r", 1_000, RecordAct("alice", "backup", "all"))):
-        with pytest.raises(Problem, match="cannot record an act of 'alice'"):
+        with pytest.raises(Problem, match="alice") as refusal:
             guarded.authorizer.authorize_command(caller, forged)
+        assert refusal.value.code == "forbidden"
 
 
 def acts(replica: MemoryReplica) -> list[tuple[str, dict[str, str]]]:

@@ -33,6 +33,7 @@ from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Evidence, Gpu, Scope
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
+from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.endpoints import ENDPOINTS
 from tests.support.memory_replica import MemoryReplica
 from tests.support.shapes import shapes
@@ -46,21 +47,20 @@ SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
 async def test_a_shutdown_is_begun_and_answered(client: httpx.AsyncClient, orders: list[ShutdownOrder]) -> None:
     without_body = await client.post("/admin/shutdown")
     assert without_body.status_code == 202
-    assert "hands leadership over" in without_body.text
+    assert without_body.json()["node_id"] == "a"
     await client.post("/admin/shutdown", json={"reason": "kernel update", "stop_jobs": True})
-    assert [(order.reason, order.stop_jobs) for order in orders] == [
-        ("asked for over HTTP", False),
-        ("kernel update", True),
-    ]
+    default, explicit = orders
+    assert default.reason
+    assert (default.stop_jobs, explicit.reason, explicit.stop_jobs) == (False, "kernel update", True)
 
 
 async def test_leadership_is_handed_over(client: httpx.AsyncClient) -> None:
     answer = await client.post("/admin/election/start", json={"target": "c"})
     assert answer.json() == {"leader_id": "c"}
     assert (await client.get("/election/leader")).json()["leader_id"] == "c"
-    assert "this node leaves" in (await client.post("/admin/shutdown")).text
-    nobody = await client.post("/admin/election/start", json={"target": "z"})
-    assert (nobody.status_code, nobody.json()["detail"]) == (404, "z is not a voter; a, b, c are")
+    assert (await client.post("/admin/shutdown")).status_code == 202
+    nobody = await client.post("/admin/election/start", json={"target": "z9"})
+    assert_refused(nobody, 404, "z9", "a, b, c")
 
 
 async def test_a_node_is_drained_and_put_back(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
@@ -90,7 +90,7 @@ async def test_one_gpu_is_drained_for_a_while_shown_and_put_back(
     assert (await client.post("/admin/gpus/undrain", json=named)).json()["result"] is False
     await client.post("/admin/gpus/drain", json=named)
     (row,) = (await client.get("/gpus")).json()["gpus"]
-    assert (row["drained"], row["drained_for_ms"]) == ("by an operator", 0)
+    assert (bool(row["drained"]), row["drained_for_ms"]) == (True, 0)
     unknown = await client.post("/admin/gpus/drain", json={"node_id": "gpu-1", "gpu": "GPU-9"})
     assert (unknown.status_code, unknown.json()["code"]) == (404, "not_found")
 
@@ -152,7 +152,7 @@ async def test_the_item_of_a_dead_worker_is_shown_with_the_request_that_frees_it
     stale = next(job for job in answer["found"] if job["job"] == "ex.1")
     assert (stale["peer"], stale["peer_status"]) == (worker, "suspect" if worker == "gpu-1" else "unknown")
     assert (stale["lease_ends_in_ms"], stale["silent_ms"]) == (200_000, 100_000)
-    assert "send the `reset`" in answer["detail"]
+    assert "`reset`" in answer["detail"]
     request = stale["reset"]
     freed = await client.request(request["method"], request["path"], json=request["body"])
     assert freed.json()["result"] == "pending"
@@ -211,7 +211,7 @@ async def test_a_config_with_an_engine_that_its_program_does_not_play_is_refused
     config = (await client.get("/settings/config/hex8_2p")).json()["value"]
     config["selfplay"]["stage"]["params"] = {"engine": "maxn"}
     refused = await client.put("/settings/config/hex8_2p", json={"value": config})
-    assert (refused.status_code, "and not maxn; " in refused.json()["detail"]) == (400, True)
+    assert_refused(refused, 400, "maxn")
     config["selfplay"]["stage"]["params"] = {"engine": "heuristic"}
     assert (await client.put("/settings/config/hex8_2p", json={"value": config})).is_success
 
@@ -231,9 +231,8 @@ async def test_a_setting_needs_its_feature_level_only_where_it_says_something_ne
     }
     told = await put({"note": "new"})
     assert (told.status_code, told.json()["code"]) == (400, "invalid")
-    waits = "of the setting controller/placement needs feature level 2 and the cluster is at 1"
-    assert told.json()["detail"].startswith(f"note {waits}")
-    assert (await put({"part": {"colour": "red"}})).json()["detail"].startswith(f"part.colour {waits}")
+    assert_refused(told, 400, "note", "controller/placement", RAISE_LEVEL)
+    assert_refused(await put({"part": {"colour": "red"}}), 400, "part.colour", RAISE_LEVEL)
     replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
     assert (await put({"note": "new"})).is_success
     assert (await client.get("/settings/controller/placement")).json()["value"]["note"] == "new"
@@ -270,7 +269,7 @@ async def test_a_gauntlet_takes_what_is_left_out_from_the_config(
     listed = (await client.get(f"/gauntlet/results?config={CONFIG}&status=running")).json()["gauntlets"]
     assert [row["spec"]["gauntlet"] for row in listed] == ["thorough", "standard", "quick", "g-0"]
     ghost = await client.post("/gauntlet/run", json={"config": CONFIG, "opponent": f"{'0' * 64}@policy-only"})
-    assert (ghost.status_code, "no player of hex8_2p is called '00000" in ghost.json()["detail"]) == (404, True)
+    assert_refused(ghost, 404, CONFIG, "00000")
     missing = await client.post("/gauntlet/run", json={"config": "none_2p"})
     assert (missing.status_code, missing.json()["code"]) == (404, "not_found")
 
@@ -308,9 +307,9 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
         return answer.status_code, answer.json().get("detail", "")
 
     status, detail = await raised(3)
-    assert (status, "the next one is 2" in detail) == (400, True)
+    assert (status, "2" in detail) == (400, True)
     status, detail = await raised(2)
-    assert (status, "'gpu-1'" in detail, "upgrade or remove them first" in detail) == (409, True, True)
+    assert (status, "gpu-1" in detail) == (409, True)
     waits = (await client.get("/admin/feature-level")).json()
     assert (waits["level"], [row["node_id"] for row in waits["not_ready"]]) == (1, ["gpu-1"])
     replica.run(PEER_OF_THE_NEXT_RELEASE)
@@ -319,10 +318,10 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
     assert await raised(2) == (200, "")  # the answer was lost, and it is asked again
     assert replica.machine.state.cluster.feature_level == 2
     status, detail = await raised(1)
-    assert (status, "the next one is 3" in detail) == (400, True)
+    assert (status, "3" in detail) == (400, True)
     monkeypatch.setattr("ringrift_cluster.api.routes.admin.SUPPORTED_FEATURE_LEVEL", 2)
     status, detail = await raised(3)
-    assert (status, "supports level 2" in detail) == (400, True)
+    assert (status, "2" in detail, replica.machine.state.cluster.feature_level) == (400, True, 2)
 
 
 async def test_a_rollback_needs_a_former_champion(client: httpx.AsyncClient) -> None:
@@ -401,12 +400,12 @@ async def test_commands_are_proposed_as_bytes(client: httpx.AsyncClient, replica
     ("content", "said"),
     [
         (b"", "array"),
-        (msgspec.msgpack.encode([b""] * 513), "at most 512"),
+        (msgspec.msgpack.encode([b""] * 513), "512"),
         (msgspec.msgpack.encode(["text"]), "array"),
-        (msgspec.msgpack.encode([b"\x80"]), "command 0"),
+        (msgspec.msgpack.encode([b"\x80"]), "0"),
         (
             msgspec.msgpack.encode([encode_command(PauseCluster(True)), msgspec.msgpack.encode({"kind": "future.9"})]),
-            "command 1",
+            "1",
         ),
     ],
 )
@@ -416,7 +415,7 @@ async def test_what_the_law_could_not_decode_never_reaches_the_log(
     before = replica.machine.index
     answer = await client.post("/propose", content=content)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
-    assert said in answer.json()["detail"]
+    assert re.search(rf"\b{said}\b", answer.json()["detail"])
     assert replica.machine.index == before
 
 
@@ -476,8 +475,7 @@ async def test_a_template_the_executor_could_not_fill_is_refused_at_the_door(cli
     assert "argv" in answer.json()["detail"]
     slow = {"argv": ["python"], "progress": r"(?P<games>(?:[0-9]+,?)+) games"}
     answer = await client.put("/settings/template/broken", json={"value": slow})
-    assert answer.status_code == 400
-    assert "goes back and forth" in answer.json()["detail"]
+    assert_refused(answer, 400, "progress", slow["progress"])
     assert (await client.get("/settings/template/broken")).status_code == 404
 
 

@@ -45,20 +45,23 @@ OVER = {"Bearer revoked-secret", "Bearer expired-secret"}
 
 @pytest.mark.parametrize("endpoint", ENDPOINTS, ids=str)
 async def test_every_endpoint_lets_in_exactly_the_tokens_that_are_good_for_it(
-    endpoint: Endpoint, door: httpx.AsyncClient
+    endpoint: Endpoint, door: httpx.AsyncClient, guarded: Services
 ) -> None:
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example) if endpoint.bodies else b""
+    refused = guarded.authorizer.refused
     for credential, good_for in GOOD_FOR.items():
+        wrong_scopes = refused["scope"]
         answer = await door.request(endpoint.method, path, content=body, headers={"authorization": credential})
         said = answer.json() if answer.status_code in (401, 403) else {}
         if endpoint.scope is None or endpoint.scope in good_for:
             # A token of scope node may still speak for itself alone.
             assert answer.status_code != 401, (credential, said)
-            assert "has the scope" not in said.get("detail", ""), (credential, said)
+            assert refused["scope"] == wrong_scopes, (credential, said)
         elif good_for:
             assert (answer.status_code, said["code"]) == (403, "forbidden"), credential
-            assert f"this needs {endpoint.scope}" in said["detail"]
+            assert refused["scope"] == wrong_scopes + 1, credential
+            assert endpoint.scope in said["detail"]
         else:
             assert (answer.status_code, said["code"]) == (401, "token_over" if credential in OVER else "unauthorized")
             assert answer.headers["www-authenticate"] == "Bearer"

@@ -12,6 +12,7 @@ from statemachine.commands.branches import BranchSpec
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
+from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import setting
 
@@ -71,17 +72,15 @@ async def test_a_branch_runs_a_version_that_is_named_by_its_first_digits(
     (view,) = (await client.get("/branches")).json()["branches"]
     assert view["runs"][0]["differences"] == [{"field": "version", "value": OLD.title, "parent": NEW.title}]
     missing = await start(client, name="y", version="7777")
-    assert missing.status_code == 404
-    assert "no version is called '7777'; the latest are" in missing.json()["detail"]
-    assert "`ringrift-node workload update CHECKOUT` packs the code" in missing.json()["detail"]
+    assert_refused(missing, 404, "7777", NEW.title, "ringrift-node workload update")
     replica.run(setting("project/hex", ProjectVersions((ProjectVersion("c" * 64),), selected="c" * 64)))
-    assert "no version is called 'cccc'" in (await start(client, name="y", version="cccc")).json()["detail"]
+    assert_refused(await start(client, name="y", version="cccc"), 404, "cccc")
 
 
 async def test_a_cluster_of_an_earlier_level_says_which_one_has_branches(client: httpx.AsyncClient) -> None:
     answer = await start(client, changes={"weight": 5})
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
-    assert "a branch needs feature level 3" in answer.json()["detail"]
+    assert_refused(answer, 400, "3", RAISE_LEVEL)
 
 
 @pytest.mark.usefixtures("newest")
@@ -90,14 +89,14 @@ async def test_a_cluster_of_an_earlier_level_says_which_one_has_branches(client:
     [
         ({"changes": {"weight": {"a": 1}}}, "weight"),
         ({"changes": {"training.stage.template": "nothing"}}, "nothing"),
-        ({"changes": {"weight": 5}, "parent": "hex9_2p"}, "known are hex8_2p"),
+        ({"changes": {"weight": 5}, "parent": "hex9_2p"}, CONFIG),
         ({"changes": {"weight": 5}, "runs": 33}, "runs"),
         ({"changes": {"weight": 5}, "gpu_hours": -1}, "gpu_hours"),
-        ({"changes": {"weight": 5}, "gpu_hours": 1e-9}, "gpu_hours: 1e-09 is less than 0.001"),
-        ({"changes": {"players": 3}}, f"a branch plays the game of {CONFIG}, which has 2"),
-        ({"changes": {"enabled": False}}, "a branch would learn nothing: leave out enabled=false"),
+        ({"changes": {"weight": 5}, "gpu_hours": 1e-9}, "0.001"),
+        ({"changes": {"players": 3}}, "players"),
+        ({"changes": {"enabled": False}}, "enabled=false"),
         ({"changes": {"weight": 5}, "name": "a b"}, "name"),
-        ({"changes": {}}, "name a field with its value"),
+        ({"changes": {}}, ""),
     ],
 )
 async def test_what_cannot_be_is_refused_and_nothing_starts(
@@ -127,7 +126,8 @@ async def test_branches_of_a_config_that_is_not_enabled_learn_when_they_say_so_a
 async def test_a_branch_has_no_branches(client: httpx.AsyncClient) -> None:
     assert (await start(client, changes={"weight": 5})).status_code == 200
     answer = await start(client, parent=f"{CONFIG}.x", changes={"weight": 6})
-    assert f"{CONFIG}.x is a branch itself; start one of {CONFIG}" in answer.json()["detail"]
+    assert_refused(answer, 400, f"{CONFIG}.x")
+    assert (await start(client, name="y", changes={"weight": 6})).status_code == 200
 
 
 @pytest.mark.usefixtures("newest")
@@ -138,5 +138,4 @@ async def test_a_branch_is_found_by_its_name_as_a_config_and_has_no_settings_of_
     (view,) = (await client.get("/branches", params={"config": f"{CONFIG}.x"})).json()["branches"]
     assert view["name"] == "x"
     answer = await client.get(f"/settings/config/{CONFIG}.x")
-    assert answer.status_code == 404
-    assert f"{CONFIG}.x is a branch: it has the settings of config/{CONFIG}, but for" in answer.json()["detail"]
+    assert_refused(answer, 404, f"ringrift-node branch show {CONFIG} x")

@@ -51,8 +51,9 @@ def test_a_command_that_is_not_listed_is_for_administrators(kind: type[Effect], 
     command, authorizer = kind(**dict.fromkeys(kind.__struct_fields__)), guarded.authorizer
     assert authorizer is not None
     for scope in set(Scope) - {Scope.ADMIN}:
-        with pytest.raises(Problem, match="needs admin"):
+        with pytest.raises(Problem, match=Scope.ADMIN) as refusal:
             authorizer.authorize_command(Caller("somebody", scope), command)
+        assert refusal.value.code == "forbidden"
 
 
 OTHERS: list[Command] = [
@@ -88,7 +89,8 @@ async def test_a_node_speaks_for_itself_alone(
     before = replica.machine.index
     answer = await proposed(door, "node", command)
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
-    assert "'gpu-1', not for" in answer.json()["detail"]
+    # A refusal for the scope would name no node.
+    assert "gpu-1" in answer.json()["detail"]
     assert replica.machine.index == before
 
 

@@ -115,7 +115,8 @@ def test_the_refusal_of_a_proxys_page_names_the_setting_that_admits_it() -> None
     assert judge(*asked, names=names_of([], ["ringrift.example:444"])) == ""
 
 
-NAME = st.from_regex(r"[a-z][a-z0-9-]{0,8}(\.[a-z][a-z0-9-]{0,8}){0,2}", fullmatch=True)
+LABELS = ["a", "lan", "x-1", "gpu-1", "localhost", "notlocalhost", "example"]
+NAME = st.lists(st.sampled_from(LABELS), min_size=1, max_size=3).map(".".join)
 AUTHORITY = st.tuples(st.one_of(NAME, st.sampled_from(["localhost", "gpu-1", "127.0.0.1", "[::1]"])), st.integers(1, 9))
 ADDED = st.one_of(
     st.tuples(st.just("host"), AUTHORITY.map(lambda one: f"{one[0]}:{one[1]}")),

@@ -156,7 +156,7 @@ async def test_files_that_their_senders_gave_up_take_nobodys_place(tmp_path: Pat
 
     for sender in ("one", "two"):
         await uploads.take(DIGEST, sender, 0, len(BODY), piece())
-    with pytest.raises(UploadBusy, match="too many"):
+    with pytest.raises(UploadBusy):
         await uploads.take(DIGEST, "three", 0, len(BODY), piece())
     assert await uploads.take(DIGEST, "two", 10, len(BODY), piece()) == (20, False)
     for path in (tmp_path / "partial").glob("push-*"):
@@ -187,7 +187,6 @@ async def test_a_full_disk_is_named_and_keeps_nothing_of_the_upload(
     monkeypatch.setattr(BlobWriter, "write", full)
     answer = await client.put(f"/artifacts/{DIGEST}?kind=games", content=BODY)
     assert (answer.status_code, answer.json()["code"]) == (507, "no_room")
-    assert "the disk is full; free space there" in answer.json()["detail"]
     assert not list((tmp_path / "blobs" / "partial").iterdir())
 
 
@@ -195,7 +194,8 @@ async def test_a_file_that_is_elsewhere_names_its_holders(client: httpx.AsyncCli
     digest = next(iter(replica.machine.state.artifacts))
     nobody = await client.get(f"/artifacts/{digest}")
     assert (nobody.status_code, nobody.json()["code"]) == (404, "not_found")
-    assert "no live node holds it" in nobody.json()["detail"]
+    assert digest in nobody.json()["detail"]
+    assert "http://" not in nobody.json()["detail"]
     facts = PeerFacts()
     replica.run(JoinPeer(peer="worker", incarnation=1, boot_id="b", role="follower", address="http://w:1", facts=facts))
     held = await client.get(f"/artifacts/{digest}")

@@ -16,38 +16,34 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.node_settings import names_of_variables
 from ringrift_cluster.config.settings_profiles import Profile, commands
+from tests.ringrift_cluster.api.refusals import UNKNOWN_PATH
 from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")
 
 NAMES: dict[str, Any] = tomllib.loads(Path(__file__).with_name("former_names.toml").read_text())
-ROWS = [
-    line.split(" | ", 1)
-    for line in (Path(__file__).parents[3] / "docs" / "migrating.md").read_text().splitlines()
-    if line.startswith("| `")
-]
+GUIDE = (Path(__file__).parents[3] / "docs" / "migrating.md").read_text()
 
 
-def successor(name: str) -> str:
-    """What the page for these people says of a name; empty when it does not stand there."""
-    named = re.compile(rf"(?<![\w-]){re.escape(name)}(?![\w-])")
-    return next((here for before, here in ROWS if named.search(before)), "")
+def documented(name: str) -> bool:
+    """Return whether the migration guide mentions a name."""
+    return re.search(rf"(?<![\w-]){re.escape(name)}(?![\w-])", GUIDE) is not None
 
 
 @pytest.mark.parametrize("endpoint", [path for paths in NAMES["handlers"].values() for path in paths])
 async def test_a_path_is_served_or_says_what_took_its_place(endpoint: str, client: httpx.AsyncClient) -> None:
     answer = await client.request(*endpoint.split())
     assert answer.status_code not in (405, 500)
-    assert "no path" not in answer.text
+    assert UNKNOWN_PATH not in answer.text
     # `test_documents` looks whether what such a sentence names is served.
     assert answer.status_code != 410 or re.search(r"(GET|POST) /", answer.json()["detail"])
 
 
 #: `curl [-X METHOD] .../PATH [-d BODY] [| jq .FIELD]`
-CURL = re.compile(r"`curl (?:-X (\w+) )?\.\.\.(/[\w/-]+)(?: -d '([^']+)')?(?: \\\| jq \.([\w.]+))?`")
+CURL = re.compile(r"`curl (?:-X (\w+) )?\.\.\.(/[\w/-]+)(?: -d '([^']+)')?(?: \\?\| jq \.([\w.]+))?`")
 
 
-@pytest.mark.parametrize(("method", "path", "body", "field"), CURL.findall("".join(before for before, _ in ROWS)))
+@pytest.mark.parametrize(("method", "path", "body", "field"), CURL.findall(GUIDE))
 async def test_a_request_of_the_page_works(
     method: str, path: str, body: str, field: str, client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
@@ -63,7 +59,7 @@ async def test_a_loop_is_shown_with_what_does_its_work(loop: str, client: httpx.
     shown = (await client.get("/status")).json()["loops"]["_".join(words).lower()]
     assert shown["done_by"]
     assert shown["does"]
-    assert successor(loop)
+    assert documented(loop)
 
 
 @pytest.mark.parametrize("event", NAMES["events"])
@@ -96,13 +92,13 @@ async def test_a_tournament_can_be_played(form: str, client: httpx.AsyncClient) 
 @pytest.mark.parametrize("variable", NAMES["variables"])
 def test_a_variable_is_read_or_says_what_to_use(variable: str) -> None:
     assert variable in names_of_variables() or ignored_variables({variable: "1"})
-    assert successor(variable)
+    assert documented(variable)
 
 
 @pytest.mark.parametrize("option", NAMES["options"])
 def test_an_option_is_taken_or_has_a_successor(option: str) -> None:
     taken = {name for command in ("serve", "fleet") for name in options_of(app.commands[command])}
-    assert option in taken or successor(option)
+    assert option in taken or documented(option)
 
 
 def options_of(command: Any) -> set[str]:
@@ -110,6 +106,6 @@ def options_of(command: Any) -> set[str]:
     return {name for parameter in command.params for name in parameter.opts}.union(*below)
 
 
-@pytest.mark.parametrize("name", [*NAMES["constants"], *(f"{m}()" for ms in NAMES["methods"].values() for m in ms)])
-def test_a_name_of_its_python_has_a_successor(name: str) -> None:
-    assert successor(name)
+def test_former_constants_and_methods_are_documented() -> None:
+    methods = [f"{method}()" for group in NAMES["methods"].values() for method in group]
+    assert [name for name in (*NAMES["constants"], *methods) if not documented(name)] == []

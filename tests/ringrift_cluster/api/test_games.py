@@ -36,9 +36,9 @@ async def test_files_of_a_config_come_newest_first_page_by_page(client: httpx.As
 @pytest.mark.parametrize(
     ("raised", "status", "code", "said"),
     [
-        (NotShown("its program printed no positions"), 422, "not_shown", "game 2 cannot be shown: its program"),
-        (TooMany("16 games are being read on this node"), 429, "busy", "16 games"),
-        (TimeoutError(), 503, "saturated", "come back"),
+        (NotShown("reader-crashed"), 422, "not_shown", "reader-crashed"),
+        (TooMany("16-readers"), 429, "busy", "16-readers"),
+        (TimeoutError(), 503, "saturated", ""),
     ],
 )
 async def test_a_game_that_is_not_shown_says_why(

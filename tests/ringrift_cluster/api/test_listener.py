@@ -52,6 +52,15 @@ async def silent(port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]
     return await asyncio.open_connection("127.0.0.1", port)
 
 
+async def time_out_handshake(port: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Connect, send nothing and wait for the server to close. Other handshakes keep the full time limit."""
+    with monkeypatch.context() as patch:
+        patch.setattr(door, "HANDSHAKE_S", 0.01)
+        reader, writer = await silent(port)
+        assert await reader.read() == b""
+        writer.close()
+
+
 async def status_of(port: int, tls: Tls | None) -> int:
     async with httpx.AsyncClient(verify=tls.http_client if tls else True, timeout=10) as client:
         return (await client.get(f"{'https' if tls else 'http'}://127.0.0.1:{port}/health")).status_code
@@ -60,15 +69,12 @@ async def status_of(port: int, tls: Tls | None) -> int:
 async def test_who_does_not_shake_hands_is_sent_away_and_counted(
     services: Services, tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(door, "HANDSHAKE_S", 0.2)
     async with serving(services, tls) as (port, connections):
-        mute = await silent(port)
-        plain = await silent(port)
-        plain[1].write(b"GET /health HTTP/1.1\r\n\r\n")
-        for reader, writer in (mute, plain):
-            async with asyncio.timeout(10):
-                await reader.read()
-            writer.close()
+        await time_out_handshake(port, monkeypatch)
+        reader, writer = await silent(port)
+        writer.write(b"GET /health HTTP/1.1\r\n\r\n")
+        await reader.read()
+        writer.close()
         assert connections.refusals == {"tls": 2}
         assert await status_of(port, tls) == 200
         assert not connections.refusals["unread"]
@@ -78,7 +84,7 @@ async def test_who_speaks_plain_http_is_told_that_the_port_speaks_tls(services: 
     async with serving(services, tls) as (port, connections), httpx.AsyncClient() as client:
         answer = await client.post(f"http://127.0.0.1:{port}/work/add", content=b"x" * 300_000)
         assert answer.status_code == 400
-        assert "use https://" in answer.json()["detail"]
+        assert "https://" in answer.json()["detail"]
         assert connections.refusals == {"tls": 1}
         assert not connections.open
 
@@ -105,15 +111,11 @@ async def test_the_node_stops_whoever_stands_at_the_door(services: Services, tls
 async def test_while_a_cluster_moves_to_tls_both_are_served(
     services: Services, tls: Tls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(door, "HANDSHAKE_S", 0.2)
     async with serving(services, tls, clear_too=True) as (port, connections):
         assert await status_of(port, tls) == 200
         async with httpx.AsyncClient() as client:
             assert (await client.get(f"http://127.0.0.1:{port}/health")).status_code == 200
-        mute = await silent(port)
-        async with asyncio.timeout(10):
-            assert await mute[0].read() == b""
-        mute[1].close()
+        await time_out_handshake(port, monkeypatch)
         assert connections.refusals == {"tls": 1}
 
 

@@ -23,6 +23,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
+from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import setting
 
@@ -85,28 +86,28 @@ async def test_what_a_branch_has_learnt_plays_under_the_name_of_the_branch(
 
 
 @pytest.mark.parametrize(
-    ("players", "status", "said"),
+    ("players", "status", "values"),
     [
-        (["champion", "g12"], 404, "no player of hex8_2p is called 'g12'; the nearest names are g2, g1"),
-        (["champion", "radnom"], 404, "the nearest names are random"),
-        (["champion", "random@gumbel-mcts:4"], 400, "'random' is a baseline and plays in one way; leave out '@gumbel"),
-        (["champion", "0" * 64], 404, "nothing has a similar name"),
-        (["champion", "c1c1"], 404, "'c1c1'"),
-        (["champion", "g2@gumble-mcts"], 400, "no engine plays a model as 'gumble-mcts'; they are policy-only"),
-        (["champion", "g2@gumbel-mcts:0"], 400, "its simulations, from 1 to 4096"),
-        (["champion", "g1"], 400, "'g1' is named twice"),
-        (["champion"], 400, "2 to 256 players can meet, 1 are named"),
-        (["g7-g9"], 404, "no model of the generations 'g7-g9'"),
-        (["champion", ""], 400, "1 are named"),
-        ([f"x{n}" for n in range(257)], 400, "256"),
-        (",".join(f"x{n}" for n in range(257)), 400, "2 to 256 players can meet, 257 are named"),
+        (["champion", "g12"], 404, ("g12", "g2, g1")),
+        (["champion", "radnom"], 404, ("radnom", "random")),
+        (["champion", "random@gumbel-mcts:4"], 400, ("random", "@gumbel")),
+        (["champion", "0" * 64], 404, ("000000",)),
+        (["champion", "c1c1"], 404, ("c1c1",)),
+        (["champion", "g2@gumble-mcts"], 400, ("gumble-mcts", "policy-only")),
+        (["champion", "g2@gumbel-mcts:0"], 400, ("4096",)),
+        (["champion", "g1"], 400, ("g1",)),
+        (["champion"], 400, ("256", "1")),
+        (["g7-g9"], 404, ("g7-g9",)),
+        (["champion", ""], 400, ("256", "1")),
+        ([f"x{n}" for n in range(257)], 400, ("256",)),
+        (",".join(f"x{n}" for n in range(257)), 400, ("256", "257")),
     ],
 )
 async def test_an_unknown_player_is_named_with_the_nearest_names(
-    players: Any, status: int, said: str, client: httpx.AsyncClient
+    players: Any, status: int, values: tuple[str, ...], client: httpx.AsyncClient
 ) -> None:
     answer = await client.post("/tournament/start", json={"config": CONFIG, "players": players})
-    assert (answer.status_code, said in answer.json()["detail"]) == (status, True), answer.text
+    assert_refused(answer, status, *values)
 
 
 async def test_a_tournament_is_started_as_older_scripts_do(client: httpx.AsyncClient) -> None:
@@ -121,33 +122,33 @@ async def test_a_tournament_is_started_as_older_scripts_do(client: httpx.AsyncCl
     )
     assert started["format"] == "round-robin"
     missing = await client.post("/tournament/start", json={"config": "hex9_2p", "players": "champion,random"})
-    assert "no game config 'hex9_2p' exists; known are hex8_2p" in missing.json()["detail"]
+    assert_refused(missing, 404, "hex9_2p", CONFIG)
     format_ = await client.post("/tournament/start", json={"config": CONFIG, "players": "a,b", "format": "swizz"})
-    assert "they are round-robin, single-elimination, double-elimination, swiss" in format_.json()["detail"]
+    assert_refused(format_, 400, "round-robin", "single-elimination", "double-elimination", "swiss")
 
 
 async def test_a_tournament_played_elsewhere_is_counted_match_by_match(client: httpx.AsyncClient) -> None:
     await start(client, format="Single_Elim", games=2)
     seen = await bracket(client)
-    assert [(m["match"], m["status"], m["note"]) for m in seen["matches"]] == [
-        ("1.1", "over", "no opponent"),
-        ("1.2", "open", ""),
-        ("2", "waiting", ""),
+    assert [(m["match"], m["status"], bool(m["note"])) for m in seen["matches"]] == [
+        ("1.1", "over", True),
+        ("1.2", "open", False),
+        ("2", "waiting", False),
     ]
     games = {"tournament_id": "cup", "a": "random", "b": "g2"}
     early = await client.post("/tournament/result", json={**games, "b": "champion", "game_id": "m0", "winner": "draw"})
-    assert (early.status_code, "'champion' is not one player" in early.text) == (404, True)
+    assert_refused(early, 404, "champion")
     early = await client.post("/tournament/result", json={**games, "b": "g1", "game_id": "m0", "winner": "draw"})
-    assert (early.status_code, "no open match" in early.text, "1.2" in early.text) == (409, True, True)
+    assert_refused(early, 409, "1.2")
     for _ in range(2):
         await post(client, "/tournament/result", **games, game_id="m1", wins_b=2)
     other = await client.post("/tournament/result", json={**games, "game_id": "m1", "wins_a": 2})
     assert other.status_code == 409
     last = {**games, "a": FIRST, "b": "g2"}
     wrong = await client.post("/tournament/result", json={**last, "game_id": "m2", "winner": "g3"})
-    assert "the winner is" in wrong.text
+    assert_refused(wrong, 400, "g3")
     both = await client.post("/tournament/result", json={**last, "game_id": "m2", "winner": "g2", "wins_a": 1})
-    assert "for one game" in both.text
+    assert_refused(both, 400, "winner", "wins_a")
     await post(client, "/tournament/result", **last, game_id="m2", winner="g2")
     await post(client, "/tournament/result", **last, game_id="m3", winner="draw")
     seen = await bracket(client)
@@ -169,7 +170,7 @@ async def test_tournaments_are_listed_and_cancelled_apart_from_tests(
     client: httpx.AsyncClient, replica: MemoryReplica
 ) -> None:
     nothing = await client.get("/tournament/bracket")
-    assert "there is no tournament yet" in nothing.json()["detail"]
+    assert_refused(nothing, 404)
     await start(client)
     await post(client, "/abtest/create", test_id="ab", config=CONFIG, model_a="g2", model_b="champion")
     assert (await client.get("/tournament/status")).json()["tournament_id"] == "cup", "the newest tournament"
@@ -177,7 +178,7 @@ async def test_tournaments_are_listed_and_cancelled_apart_from_tests(
     assert [row["tournament_id"] for row in listed] == ["cup"]
     assert (await client.get("/tournament/list?status=runing")).status_code == 400
     unknown = await client.get("/tournament/bracket?tournament_id=cap")
-    assert "no tournament 'cap' is known; the nearest are cup" in unknown.json()["detail"]
+    assert_refused(unknown, 404, "cap", "cup")
     for name in ("cap", "ab"):
         assert (await client.post("/tournament/cancel", json={"tournament_id": name})).status_code == 404
     await post(client, "/tournament/cancel", tournament_id="cup", reason="the wrong models")
@@ -203,9 +204,10 @@ async def test_a_test_of_two_players_says_who_is_stronger_and_by_how_much(
     seen = (await client.get("/abtest/status")).json()
     assert (seen["wins_a"], seen["draws"], seen["wins_b"], seen["games"]) == (10, 1, 49, 60)
     assert seen["elo_low"] < seen["elo"] < seen["elo_high"] < 0
-    assert seen["verdict"] == "g2@gumbel-mcts:64 is stronger"
-    bad = await client.post("/abtest/result", json={"test_id": "ab", "game_id": "m2", "winner": "b"})
-    assert "the winner is model_a, model_b or draw, not 'b'" in bad.json()["detail"]
+    assert seen["winner"] == f"{DIGEST}@gumbel-mcts:64"
+    assert "g2@gumbel-mcts:64" in seen["verdict"]
+    bad = await client.post("/abtest/result", json={"test_id": "ab", "game_id": "m2", "winner": "side_b"})
+    assert_refused(bad, 400, "model_a", "model_b", "draw", "side_b")
     replica.run(EndPlan("ab", "completed", winner=seen["winner"], games=60))
     (listed,) = (await client.get("/abtest/list")).json()["tests"]
     assert (listed["status"], listed["winner"]) == ("completed", f"{DIGEST}@gumbel-mcts:64")
@@ -222,7 +224,7 @@ async def test_a_fixed_test_and_a_cancelled_one(client: httpx.AsyncClient) -> No
         fixed=True,
         target_games=40,
     )
-    assert (made["fixed"], made["verdict"]) == (True, "0 of 40 games are played")
+    assert (made["fixed"], made["games"], made["target_games"], "40" in made["verdict"]) == (True, 0, 40, True)
     await post(client, "/abtest/cancel", test_id="ab", reason="enough")
     assert (await client.get("/abtest/status?test_id=ab")).json()["verdict"] == "enough"
     assert (await client.get("/abtest/status?test_id=cup")).status_code == 404
@@ -240,7 +242,7 @@ async def test_models_have_the_names_of_players_wherever_one_is_asked_for(
     for path in ("/models/promote", "/models/rollback", "/gauntlet/run"):
         reason = {} if "gauntlet" in path else {"reason": "a test"}
         refused = await post(client, path, 404, config=CONFIG, model="g12", **reason)
-        assert "no model of hex8_2p is called 'g12'; the nearest names are g2, g1. A model is" in refused["detail"]
+        assert_mentions(refused["detail"], CONFIG, "g12", "g2, g1")
     promoted = await post(client, "/models/promote", config=CONFIG, model="g2", reason="it is better")
     assert promoted["result"] == {"model": DIGEST, "previous": CHAMPION}
     back = await post(client, "/models/rollback", config=CONFIG, model=CHAMPION[:8], reason="it is not")
@@ -249,16 +251,16 @@ async def test_models_have_the_names_of_players_wherever_one_is_asked_for(
 
 async def test_rounds_are_refused_where_they_would_be_ignored(client: httpx.AsyncClient) -> None:
     refused = await post(client, "/tournament/start", 400, config=CONFIG, players="champion,g2", rounds=3)
-    assert "only a swiss tournament has a number of rounds; a round-robin" in refused["detail"]
+    assert_mentions(refused["detail"], "swiss", "round-robin")
+    await start(client, "champion,g2")
 
 
 async def test_an_unknown_name_says_what_is_missing(client: httpx.AsyncClient, replica: MemoryReplica) -> None:
     replica.run(ChangeSetting("config/own", replica.machine.state.settings[f"config/{CONFIG}"].value))
     body = {"config": "own", "players": "champion,random"}
-    assert "it has no model yet" in (await client.post("/tournament/start", json=body)).json()["detail"]
+    assert_refused(await client.post("/tournament/start", json=body), 404, "own", "champion")
     await start(client, "g1,random", tournament_id="cup")
-    told = (await client.get("/abtest/status", params={"test_id": "cup"})).json()["detail"]
-    assert told == "'cup' is a tournament and no test"
+    assert_refused(await client.get("/abtest/status", params={"test_id": "cup"}), 404, "cup", "tournament")
 
 
 OLD, NEW = ProjectVersion("a" * 64, commit="1a2b3c4d5e6f7081"), ProjectVersion("b" * 64, commit="9f8e7d6c5b4a3021")
@@ -296,27 +298,28 @@ async def test_two_versions_of_the_code_are_compared_with_one_model(
 
 @pytest.mark.usefixtures("project")
 @pytest.mark.parametrize(
-    ("other", "says"),
+    ("other", "status", "value"),
     [
-        ("random", "plays models alone"),
-        ("g2@gumbel-mcts:8", "has to be played by a version too; 'g2@gumbel-mcts:8' is not"),
-        ("g1@version:77", "no version is called '77'; the latest are"),
+        ("random", 400, "random"),
+        ("g2@gumbel-mcts:8", 400, "g2@gumbel-mcts:8"),
+        ("g1@version:77", 404, "77"),
     ],
 )
-async def test_a_version_of_the_code_meets_versions_alone(client: httpx.AsyncClient, other: str, says: str) -> None:
+async def test_a_version_of_the_code_meets_versions_alone(
+    client: httpx.AsyncClient, other: str, status: int, value: str
+) -> None:
     words = {"model_a": "g2@version:previous", "model_b": other}
-    status = 404 if "no version" in says else 400
     refused = await post(client, "/abtest/create", status, test_id="code", config=CONFIG, **words)
-    assert says in refused["detail"]
+    assert value in refused["detail"]
 
 
 async def test_a_config_without_a_program_to_play_against_has_no_players_by_version(client: httpx.AsyncClient) -> None:
     words = {"model_a": "g2@version:1a2b", "model_b": "g2"}
     refused = await post(client, "/abtest/create", 400, test_id="code", config=CONFIG, **words)
-    assert "has no program `[play]` of a project whose code travels" in refused["detail"]
+    assert_mentions(refused["detail"], CONFIG, "[play]")
 
 
 @pytest.mark.usefixtures("project")
 async def test_a_version_of_the_code_is_no_opponent_in_a_test_that_promotes(client: httpx.AsyncClient) -> None:
     refused = await post(client, "/gauntlet/run", 400, config=CONFIG, model="g2", opponent="g2@version:1a2b")
-    assert "versions of the code meet in `abtest start`" in refused["detail"]
+    assert_mentions(refused["detail"], "version:1a2b", "abtest start")

@@ -36,7 +36,7 @@ async def test_a_model_is_found_by_what_people_call_it(client: httpx.AsyncClient
         assert (await client.get(f"/models/{name}{query}")).json()["model"]["digest"] == digest
     several = await client.get("/models/g1")
     assert several.status_code == 409
-    assert f"{CONFIG}, hex8_3p; name the config too" in several.json()["detail"]
+    assert f"{CONFIG}, hex8_3p" in several.json()["detail"]
     for unknown in ("g99", "ffffff", "f" * 64, f"{'f' * 64}?config={CONFIG}", "g1?config=none"):
         assert (await client.get(f"/models/{unknown}")).status_code == 404
 
@@ -48,7 +48,7 @@ async def test_a_model_tells_its_derivation_and_what_its_models_are_called(clien
     assert found["names"] == {OTHER: "g3"}
     assert found["missing"] == ""
     brought = (await client.get("/models/g1?config=hex8_3p")).json()
-    assert (brought["derivation"], brought["missing"]) == (None, "no item of this cluster made it")
+    assert (brought["derivation"], bool(brought["missing"])) == (None, True)
 
 
 @pytest.mark.usefixtures("learnt")
@@ -82,8 +82,9 @@ async def test_what_has_changed_since_a_training_is_told_to_who_repeats_it(
     body = {"job": job.job, "fence": job.fence, "outputs": [output], "metrics": {"commit": "c" * 40}}
     assert (await client.post("/work/complete", json=body)).status_code == 200
     same = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
-    assert [note[:40] for note in same["notes"]] == ["its code is that of the node that runs i"]
+    (note,) = same["notes"]
+    assert "c" * 7 in note
     replica.tick(5_000)
     replica.run(ChangeSetting("template/selfplay", settings_codec.encode(Template(("true",)))))
     later = (await client.post("/models/reproduce", json={"model": OTHER[:6]})).json()
-    assert later["notes"][0] == "template/selfplay was changed since; the present one runs"
+    assert ["template/selfplay" in note for note in later["notes"]] == [True, False]

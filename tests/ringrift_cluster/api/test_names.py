@@ -28,7 +28,7 @@ async def test_every_page_that_a_name_can_hide_behind_is_known() -> None:
 
 async def test_an_address_that_ends_in_a_page_is_refused_with_the_right_one() -> None:
     assert {one.path.split("/")[1] for one in ENDPOINTS} - {""} == PAGES
-    with pytest.raises(ValueError, match=r"leave /status out: http://127.0.0.1:8770$"):
+    with pytest.raises(ValueError, match=r"http://127.0.0.1:8770(?!/)"):
         AsyncClient("127.0.0.1:8770/status")
     AsyncClient("https://gateway/ringrift/")
 

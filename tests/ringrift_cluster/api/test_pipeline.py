@@ -13,6 +13,7 @@ from statemachine.commands.models import PromoteModel
 from statemachine.commands.work import CancelWork
 from statemachine.settings.game_configs import GameConfig, Step
 from statemachine.types import Evidence
+from tests.ringrift_cluster.api.refusals import assert_mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -43,19 +44,17 @@ def with_export() -> Cluster:
 
 
 def test_a_new_config_waits_for_its_first_model() -> None:
-    assert states(with_export()) == {
-        "initial": "the leader queues it in a moment",
-        "selfplay": "waits for the first model",
-        "export": "waits for 1000 more games",
-        "training": "waits for 1000 more games",
-        "evaluation": "waits for a candidate",
-    }
+    stages = states(with_export())
+    assert list(stages) == ["initial", "selfplay", "export", "training", "evaluation"]
+    assert all(stages.values())
+    assert [name for name, state in stages.items() if "1000" in state] == ["export", "training"]
 
 
 def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), node("a"))
+    assert "random" not in states(cluster)["initial"]
     cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
-    assert states(cluster)["initial"] == "made; it plays random before it is used"
+    assert "random" in states(cluster)["initial"]
 
 
 def exporting() -> Cluster:
@@ -78,15 +77,17 @@ EXPORT = f"{TRAINING}-export"
 def test_an_export_runs_and_the_training_waits_for_it() -> None:
     cluster = exporting()
     said = states(cluster)
-    assert said["export"] == "1 running"
-    assert said["training"] == f"{TRAINING}: it depends on '{EXPORT}', which is claimed"
+    assert "1" in said["export"]
+    assert TRAINING not in said["export"]
+    assert_mentions(said["training"], EXPORT, "claimed")
     cluster.do(completed(EXPORT, outputs=(games_file("data", 1),)))
-    assert states(cluster)["export"] == f"done for {TRAINING}"
+    assert TRAINING in states(cluster)["export"]
 
 
 def test_a_stage_whose_item_ended_says_why_it_waits() -> None:
     cluster = exporting()
-    cluster.do(CancelWork(EXPORT, "no\nTraceback"), CancelWork(TRAINING, "no"))
-    assert states(cluster)["export"] == f"{EXPORT} is cancelled and is made again after a while: no"
+    cluster.do(CancelWork(EXPORT, "bad-input\nTraceback"), CancelWork(TRAINING, "no"))
+    assert_mentions(states(cluster)["export"], EXPORT, "cancelled", "bad-input")
+    assert "Traceback" not in states(cluster)["export"]
     cluster.do(PauseCluster(True, "power"))
-    assert states(cluster)["training"] == "the cluster is paused: power"
+    assert "power" in states(cluster)["training"]

@@ -14,6 +14,7 @@ from ringrift_cluster.protocol.problems import MEDIA_TYPE, ProblemDocument
 from statemachine import replica as rp
 from statemachine.commands.cluster import PauseCluster
 from statemachine.errors import Code, Rejected
+from tests.ringrift_cluster.api.refusals import UNKNOWN_PATH, assert_mentions
 from tests.support.memory_replica import MemoryReplica
 
 REPLICA_STATUS = {
@@ -109,6 +110,7 @@ async def test_a_refusal_of_the_law_leaves_with_its_own_code(client: httpx.Async
 async def test_an_unknown_path_is_a_problem_too(client: httpx.AsyncClient) -> None:
     missing = await client.get("/nowhere")
     assert (missing.status_code, problem_of(missing).code) == (404, "not_found")
+    assert UNKNOWN_PATH in problem_of(missing).detail
 
 
 @pytest.mark.parametrize(
@@ -199,14 +201,14 @@ async def test_a_name_with_a_line_break_is_a_wrong_name_and_not_an_unknown_path(
     for path in ("/settings/a%0Ab", "/work/%0A", "/peers/a%0A", "/jobs/%0Ab", "/jobs/%0A/log"):
         answer = await client.get(path)
         assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
-        assert "is served" not in answer.json()["detail"]
+        assert UNKNOWN_PATH not in answer.json()["detail"]
 
 
 async def test_a_text_of_the_wrong_form_is_refused_in_words(client: httpx.AsyncClient) -> None:
     told = problem_of(await client.post("/work/add", json={"work_type": "self play"}))
-    assert told.detail == (
-        "the body: Expected a name (letters, digits and . _ : @ / + -, the first a letter or digit) - at `$.work_type`"
-    )
+    assert_mentions(told.detail, "$.work_type", ". _ : @ / + -")
+    assert "regex" not in told.detail
     item = {"work_type": "selfplay", "inputs": [{"name": "net", "digest": "abc"}]}
     told = problem_of(await client.post("/work/add", json=item))
-    assert told.detail.startswith("the body: Expected a sha256 (64 digits of lower-case hex) - at ")
+    assert_mentions(told.detail, "$.inputs[0].digest", "64")
+    assert "regex" not in told.detail

@@ -24,6 +24,7 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from statemachine.types import Beat, Format, Scope
 from statemachine.work.project_versions import LISTED
+from tests.ringrift_cluster.api.refusals import RAISE_LEVEL, assert_refused
 from tests.support.memory_replica import MemoryReplica
 
 COMMITS = ("3f2a" * 10, "3fff" * 10, "8000" * 10)
@@ -43,9 +44,12 @@ async def added(client: httpx.AsyncClient, content: bytes, project: str = "othel
     return digest
 
 
+async def select(client: httpx.AsyncClient, version: str, project: str = "") -> httpx.Response:
+    return await client.post("/projects/select", json={"version": version, "project": project})
+
+
 async def selected(client: httpx.AsyncClient, version: str, project: str = "") -> str:
-    answer = await client.post("/projects/select", json={"version": version, "project": project})
-    return answer.json()["version"]["digest"] if answer.status_code == 200 else answer.json()["detail"]
+    return (await select(client, version, project)).raise_for_status().json()["version"]["digest"]
 
 
 @pytest.mark.usefixtures("newest")
@@ -62,14 +66,14 @@ async def test_a_new_version_is_selected_and_any_name_of_an_old_one_goes_back(cl
         "newest": changed, COMMITS[1]: second, "Previous ": changed,
     }.items():  # fmt: skip
         assert await selected(client, name) == meant, name
-    assert "may be" in await selected(client, "3f")
-    assert "the latest are" in await selected(client, "zz")
-    assert "the latest are" in await selected(client, "")
-    assert "known are othello" in await selected(client, "3f2a", "otello")
+    assert_refused(await select(client, "3f"), 400, "3f2a", "3fff")
+    assert_refused(await select(client, "zz"), 404, "zz", "8000")
+    assert_refused(await select(client, ""), 404, "8000")
+    assert_refused(await select(client, "3f2a", "otello"), 404, "othello")
     await added(client, b"other", project="hex", commit=COMMITS[0])
-    assert "or a project" in await selected(client, COMMITS[0])
+    assert_refused(await select(client, COMMITS[0]), 400, COMMITS[0])
     assert await selected(client, COMMITS[0], "othello") == first
-    assert "used before this one" in await selected(client, "previous", "hex")
+    assert_refused(await select(client, "previous", "hex"), 404)
 
 
 @pytest.mark.usefixtures("newest")
@@ -101,7 +105,8 @@ async def test_versions_of_running_jobs_stay_in_the_list(client: httpx.AsyncClie
     assert (oldest["version"]["digest"], oldest["running"], oldest["jobs"]) == (first, 1, ["w.1"])
     value = {"versions": [{"digest": last}], "selected": last}
     refused = await client.put("/settings/project/othello", json={"value": value})
-    assert f"version {first[:12]} stays in the list while a job runs it" in refused.json()["detail"]
+    assert refused.is_client_error
+    assert first[:12] in refused.json()["detail"]
 
 
 @pytest.mark.usefixtures("newest")
@@ -140,14 +145,13 @@ async def test_a_version_is_a_file_that_was_uploaded_as_one(client: httpx.AsyncC
             await client.post("/projects/add", json={"project": "othello", "version": {"digest": digest}}),
             await client.put("/settings/project/othello", json={"value": value}),
         ):
-            assert answer.status_code == 400
-            assert f"no packed version {digest[:12]} was uploaded" in answer.json()["detail"]
+            assert_refused(answer, 400, digest[:12], "ringrift-node workload update")
 
 
 async def test_an_older_cluster_says_that_it_cannot_have_versions_yet(client: httpx.AsyncClient) -> None:
     body = {"project": "othello", "version": {"digest": "0" * 64}}
     answer = await client.post("/projects/add", json=body)
-    assert "feature level 3" in answer.json()["detail"]
+    assert_refused(answer, 400, "3", RAISE_LEVEL)
 
 
 @pytest.mark.usefixtures("newest")

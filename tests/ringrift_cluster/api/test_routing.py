@@ -65,7 +65,7 @@ async def test_a_wrong_field_is_named_and_for_a_missing_one_the_example_is_shown
     wrong = await zoo.post("/cages", json={"size": "big"})
     assert (wrong.status_code, wrong.json()["code"]) == (400, "invalid")
     assert "$.size" in wrong.json()["detail"]
-    assert 'for example {"size":3' in (await zoo.post("/cages")).json()["detail"]
+    assert '{"size":3' in (await zoo.post("/cages")).json()["detail"]
 
 
 async def test_names_of_the_path_and_the_query_are_given_and_a_stream_ends_with_its_answer(
@@ -83,9 +83,7 @@ async def test_a_parameter_that_no_route_can_be_given_is_a_mistake_of_its_author
     async def one(call: CurrentCall, number: int) -> Cage:
         raise AssertionError("it is not asked")
 
-    with pytest.raises(
-        TypeError, match=r"/cage: a route takes call or state, query, body and the names in its path.*number"
-    ):
+    with pytest.raises(TypeError, match=r"/cage\b.*number"):
         APIRouter(route_class=ApiRoute).get("/cage")(one)
 
 

@@ -49,7 +49,7 @@ def test_after_some_hours_speeds_progress_and_diversity_are_known() -> None:
     assert set(found.lately.boards) == {"connect4", "hex8", "square8"}
     assert found.lately.engines == {"gumbel-mcts": 1.0}
     assert progress(fleet.state, "connect4_2p").gpu_hours < 3
-    assert any("selfplay jobs" in str(line) for line in _lines(found, {}))
+    assert any("gumbel-mcts" in str(line) for line in _lines(found, {}))
 
 
 def test_engines_are_told_by_their_one_name_and_only_for_games_that_were_played() -> None:
@@ -69,12 +69,12 @@ def test_a_config_that_is_held_back_says_why_and_an_empty_cluster_what_to_do() -
     off = msgspec.structs.replace(cluster.state.configs()[SQUARE], enabled=False)
     cluster.do(setting(f"config/{SQUARE}", off))
     said = [str(line) for line in _lines(schedule_of(cluster.state), {})]
-    assert said[0].startswith("none of the 1 game configs is enabled; `ringrift-node settings change config/square8_2p")
+    assert f"ringrift-node settings change config/{SQUARE}" in said[0]
     cluster.do(game_config())
     cluster.after(60_000)
     for n in range(3):
         work = f"selfplay-{SQUARE}-{n}"
         cluster.do(item(work, max_attempts=1), claimed(work), failed(work, error="no such flag"))
-    (told,) = (line for line in _lines(schedule_of(cluster.state), {}) if "held back" in str(line))
-    assert str(told).startswith(f"{SQUARE} is held back: its last 3 items failed")
-    assert "no such flag" in str(told)
+    (told,) = (line for line in _lines(schedule_of(cluster.state), {}) if "no such flag" in str(line))
+    assert SQUARE in str(told)
+    assert "3" in str(told)

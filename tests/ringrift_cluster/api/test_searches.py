@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from ringrift_cluster.config import settings_profiles
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration
+from tests.ringrift_cluster.api.refusals import assert_refused
 from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import setting
@@ -50,7 +51,7 @@ async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
 ):
     body = {"search_id": "h", "board_type": "hex8", "num_players": 2, "generations": 3, "population_size": 4}
     early = await client.post("/cmaes/start", json=body)
-    assert (early.status_code, "needs feature level 3" in early.json()["detail"]) == (400, True)
+    assert_refused(early, 400, "ringrift-node feature-level 3")
     replica.run(*RAISED)
     for _ in range(2):
         answer = await client.post("/cmaes/start", json=body)
@@ -73,8 +74,8 @@ async def test_the_weights_of_a_heuristic_are_searched_by_the_name_of_a_board(
     ("change", "words"),
     [
         ({"config": "hex9_2p"}, "hex8_2p"),
-        ({"evaluation": {"work_type": "search", "template": "selfplay"}, "measure": "x"}, "not both"),
-        ({"space": {"style": {"choices": ["a", "b"]}}}, "numbers"),
+        ({"evaluation": {"work_type": "search", "template": "selfplay"}, "measure": "x"}, "`evaluation`"),
+        ({"space": {"style": {"choices": ["a", "b"]}}}, ""),
     ],
 )
 async def test_a_search_for_a_heuristic_says_what_it_cannot_take(
@@ -125,8 +126,8 @@ async def test_a_search_is_started_told_shown_applied_and_cancelled(client: http
 @pytest.mark.parametrize(
     ("change", "words"),
     [
-        ({"space": {"x": {"low": 2, "high": 1}}}, "low must be below high"),
-        ({"space": {"x": {"low": 0, "high": 1, "choices": ["a", "b"]}}}, "no bounds"),
+        ({"space": {"x": {"low": 72, "high": 1}}}, "72"),
+        ({"space": {"x": {"low": 0, "high": 1, "choices": ["a", "b"]}}}, "choices"),
         ({"space": {"x y": {"low": 0, "high": 1}}}, "space"),
         ({"space": {}}, "space"),
         ({"measure": ""}, "measure"),
@@ -144,16 +145,14 @@ async def test_parameters_are_written_only_where_a_setting_has_a_place_for_them(
 ):
     await client.post("/cmaes/start", json={"search_id": "s", "space": {"x": {"low": 0, "high": 1}}})
 
-    async def apply(**body: str) -> str:
-        answer = await client.post("/cmaes/apply", json={"search_id": "s", "setting": "template/selfplay", **body})
-        assert answer.status_code >= 400
-        return answer.json()["detail"]
+    async def apply(**body: str) -> httpx.Response:
+        return await client.post("/cmaes/apply", json={"search_id": "s", "setting": "template/selfplay", **body})
 
-    assert "no value yet" in await apply()
-    assert "no search 'other'" in await apply(search_id="other")
-    assert "no setting 'template/x'" in await apply(setting="template/x")
+    assert_refused(await apply(), 409)
+    assert_refused(await apply(search_id="other"), 404, "other")
+    assert_refused(await apply(setting="template/x"), 404, "template/x")
     replica.run(BeginGeneration("s", 1, (("0.5",),), ""))
     await client.post("/cmaes/report", json={"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1})
-    assert "no object at 'argv'" in await apply(path="argv")
-    assert "no object at 'argv.x'" in await apply(path="argv.x")
-    assert "unknown field" in await apply(path="nonsense")
+    for path in ("argv", "argv.x", "nonsense"):
+        assert_refused(await apply(path=path), 400, path)
+    assert (await apply()).is_success

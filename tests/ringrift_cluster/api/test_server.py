@@ -3,49 +3,40 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import httpx
 import pytest
-import uvicorn
 
-from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
+from ringrift_cluster.api.server import http_server
+from ringrift_cluster.connections.limits import Connections
+from ringrift_cluster.node.process import _listener
 from statemachine.commands.work import AddWork
 from tests.support.memory_replica import MemoryReplica
 
 
-class Server(uvicorn.Server):
-    """uvicorn that leaves the signals of the test process alone."""
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
+@pytest.fixture
+def connections() -> Connections:
+    return Connections()
 
 
 @pytest.fixture
-async def served(services: Services) -> AsyncIterator[httpx.AsyncClient]:
-    listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
-    listener.bind(("127.0.0.1", 0))
-    port = listener.getsockname()[1]
-    config = uvicorn.Config(
-        create_app(services), http="httptools", loop="asyncio", ws="none", lifespan="off", log_config=None
-    )
-    server = Server(config)
-    serving = asyncio.create_task(server.serve(sockets=[listener]))
-    try:
-        async with asyncio.timeout(10):
-            while not server.started:
-                await asyncio.sleep(0.005)
-        async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", timeout=10) as client:
-            yield client
-    finally:
-        server.should_exit = True
-        await serving
-        listener.close()
+async def served(services: Services, connections: Connections) -> AsyncIterator[httpx.AsyncClient]:
+    """A client of the server and the listening socket that a node uses."""
+    with _listener(SimpleNamespace(bind="127.0.0.1", port=0)) as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+        server = http_server(services, connections, None)
+        serving = asyncio.create_task(server.serve(sockets=[listener]))
+        try:
+            async with httpx.AsyncClient(base_url=url, timeout=10) as client:
+                yield client
+        finally:
+            server.should_exit = True
+            await serving
 
 
 async def test_events_arrive_while_the_stream_is_open(served: httpx.AsyncClient, replica: MemoryReplica) -> None:
@@ -70,15 +61,12 @@ async def test_a_refused_body_does_not_spoil_the_next_request(served: httpx.Asyn
     assert (await served.post("/work/cancel", json={"work_id": "sp-9"})).status_code == 200
 
 
-async def test_small_answers_do_not_wait_for_delayed_acknowledgements(served: httpx.AsyncClient) -> None:
-    loop = asyncio.get_running_loop()
+async def test_small_answers_do_not_wait_for_delayed_acknowledgements(
+    served: httpx.AsyncClient, connections: Connections
+) -> None:
     await served.get("/election/leader")
-    times = []
-    for _ in range(20):
-        began = loop.time()
-        await served.get("/election/leader")
-        times.append(loop.time() - began)
-    assert sorted(times)[10] < 0.035
+    (connection,) = connections.open
+    assert connection.transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 async def test_head_over_a_socket_has_no_body(served: httpx.AsyncClient) -> None:

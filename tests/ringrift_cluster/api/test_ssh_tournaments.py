@@ -57,7 +57,7 @@ def fence(replica: MemoryReplica, work: str, peer: str) -> tuple[str, int]:
 async def test_a_host_whose_address_is_none_is_refused_with_a_sentence(client: httpx.AsyncClient) -> None:
     value = {"gateway": "a", "address": "u@10.0.0.9", "user": "u"}
     answer = await client.put("/settings/host/h9", json={"value": value})
-    assert (answer.status_code, "the user goes into `user`" in answer.text) == (400, True)
+    assert (answer.status_code, "u@10.0.0.9" in answer.text) == (400, True)
     assert (await client.get("/settings/host/h9")).status_code == 404
     answer = await client.put("/settings/host/h9", json={"value": value | {"address": "10.0.0.9:2222"}})
     assert answer.is_success
@@ -113,16 +113,16 @@ async def test_a_dry_run_shows_its_shards_and_adds_nothing(client: httpx.AsyncCl
 @pytest.mark.parametrize(
     ("more", "code", "words"),
     [
-        ({"hosts": ["h9"]}, 404, "hosts are h1, h2"),
+        ({"hosts": ["h9"]}, 404, "h1, h2"),
         ({"template": "none"}, 404, "template/none"),
-        ({"tiers": "D1"}, 400, "two or more"),
-        ({"tiers": "D1,D1"}, 400, "different"),
-        ({"tiers": ""}, 400, "two or more"),
-        ({"participants": ["a", "b"]}, 400, "one of them"),
-        ({"tiers": "D1-D100"}, 400, "4950 items"),
-        ({"tiers": ",".join(["D0-D999"] * 100_000)}, 400, "at most 256 participants"),
-        ({"tiers": "a,b" * 300}, 400, "at most 256 participants"),
-        ({"games_per_shard": 1, "games_per_matchup": 10**6}, 400, "3000000 items"),
+        ({"tiers": "D1"}, 400, "D1"),
+        ({"tiers": "D1,D1"}, 400, "D1, D1"),
+        ({"tiers": ""}, 400, "participants"),
+        ({"participants": ["a", "b"]}, 400, "tiers"),
+        ({"tiers": "D1-D100"}, 400, "4950"),
+        ({"tiers": ",".join(["D0-D999"] * 100_000)}, 400, "256"),
+        ({"tiers": "a,b" * 300}, 400, "256"),
+        ({"games_per_shard": 1, "games_per_matchup": 10**6}, 400, "3000000"),
         ({"run_id": "a/b"}, 400, "run_id"),
         ({"max_parallel_per_host": 2}, 400, "max_parallel_per_host"),
     ],

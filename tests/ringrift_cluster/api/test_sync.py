@@ -121,7 +121,9 @@ async def test_a_champion_that_no_node_can_deliver_is_an_alarm(
         found = (await client.get("/status")).json()["alarms"]
         return [alarm["sentence"] for alarm in found if alarm["kind"] == "unserved_champion"]
 
-    assert f"first {CHAMPION[:12]} of hex8_2p" in (await alarms())[0]
+    (alarm,) = await alarms()
+    assert CHAMPION[:12] in alarm
+    assert "hex8_2p" in alarm
     replica.run(AddHolder(CHAMPION, "w"))
     assert await alarms() == []
 

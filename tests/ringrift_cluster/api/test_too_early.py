@@ -9,27 +9,30 @@ from ringrift_cluster.api.feature_levels import ASKED
 from statemachine.commands import FEATURE_LEVELS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.gauntlets import ResumeGauntlet
-from statemachine.commands.models import RefuseModel
-from statemachine.commands.plans import ForfeitMatch
+from statemachine.commands.jobs import ReportCheckpointProblem
+from statemachine.commands.matches import VoidNodeMatches
+from statemachine.commands.models import RecordRating, RefuseModel
+from statemachine.commands.orphans import ReportOrphans
+from statemachine.commands.plans import ForfeitMatch, StartPlan
 from statemachine.commands.populations import EndRound
-from statemachine.commands.searches import BeginGeneration
-from statemachine.commands.work import AddWork2
+from statemachine.commands.searches import BeginGeneration, StartSearch
+from statemachine.commands.work import AddWork2, AddWork3
 from tests.ringrift_cluster.api.conftest import CONFIG
+from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
 from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 
 GAMES = {"game_id": "g1", "wins_a": 1, "wins_b": 1}
 CHAINED = {"work_id": "c", "work_type": "x", "inputs": [{"name": "games", "work": "sp-1"}]}
 ASKS = {
-    "/work/add": (CHAINED, "the input 'games' that the item 'sp-1' makes"),
-    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, "the matches of a whole node"),
-    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, "tournament"),
-    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, "test of two players"),
-    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, "a search"),
-    "/cmaes/report": ({"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1}, "a search"),
-    "/cmaes/cancel": ({"search_id": "s"}, "a search"),
+    "/work/add": (CHAINED, "sp-1"),
+    "/matches/void": ({"node_id": "gpu-1", "reason": "broken"}, ASKED[VoidNodeMatches]),
+    "/tournament/start": ({"config": CONFIG, "players": ["random", "heuristic"]}, ASKED[StartPlan]),
+    "/abtest/create": ({"config": CONFIG, "model_a": "random", "model_b": "heuristic"}, ASKED[StartPlan]),
+    "/cmaes/start": ({"space": {"x": {"low": 0, "high": 1}}}, ASKED[StartSearch]),
+    "/cmaes/report": ({"search_id": "s", "generation": 1, "individual_idx": 0, "fitness": 1}, ASKED[StartSearch]),
+    "/cmaes/cancel": ({"search_id": "s"}, ASKED[StartSearch]),
 }
-WAITS = "needs feature level 2 and the cluster is at 1"
 
 
 @pytest.mark.parametrize("path", ASKS)
@@ -40,9 +43,9 @@ async def test_a_request_that_is_too_early_names_the_level_and_what_was_asked_fo
     answer = await client.post(path, json=body)
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
     assert named in answer.json()["detail"]
-    assert WAITS in answer.json()["detail"]
+    assert RAISE_LEVEL in answer.json()["detail"]
     replica.run(PEER_OF_THE_NEXT_RELEASE, RaiseFeatureLevel(2))
-    assert WAITS not in (await client.post(path, json=body)).text
+    assert RAISE_LEVEL not in (await client.post(path, json=body)).text
 
 
 async def test_of_many_items_only_those_that_are_too_early_are_refused(client: httpx.AsyncClient) -> None:
@@ -53,16 +56,18 @@ async def test_of_many_items_only_those_that_are_too_early_are_refused(client: h
         ("c", "rejected"),
         ("p1", "added"),
     ]
-    assert WAITS in answer["results"][1]["detail"]
+    assert RAISE_LEVEL in answer["results"][1]["detail"]
 
 
 async def test_machines_are_refused_with_the_level_that_keeps_them(client: httpx.AsyncClient) -> None:
     body = {"changes": [{"name": "gpu-1", "machine": {"address": "10.0.0.1"}, "expected_version": 0}]}
     (told,) = (await client.post("/fleet/machines", json=body)).json()["results"]
-    assert told["detail"].startswith(f"the setting machine/gpu-1 {WAITS}")
-    assert WAITS in (await client.get("/settings/schedule")).json()["detail"]
+    assert "machine/gpu-1" in told["detail"]
+    assert RAISE_LEVEL in told["detail"]
+    assert RAISE_LEVEL in (await client.get("/settings/schedule")).json()["detail"]
 
 
 def test_every_later_command_that_a_request_can_cause_has_words() -> None:
-    of_the_leader = {ResumeGauntlet, RefuseModel, ForfeitMatch, BeginGeneration, EndRound}
-    assert FEATURE_LEVELS.keys() == ASKED.keys() | of_the_leader | {AddWork2}
+    of_the_leader = {ResumeGauntlet, RefuseModel, ForfeitMatch, BeginGeneration, EndRound, RecordRating, AddWork3}
+    of_agents = {ReportOrphans, ReportCheckpointProblem}
+    assert FEATURE_LEVELS.keys() == ASKED.keys() | of_the_leader | of_agents | {AddWork2}

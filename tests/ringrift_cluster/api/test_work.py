@@ -22,6 +22,7 @@ from statemachine.replica import Busy, NoLeader, Proposed, ReplicaError
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Template
 from statemachine.types import Evidence, Take
+from tests.ringrift_cluster.api.refusals import assert_mentions, assert_refused
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import CONFIG, claimed, digest_of, item, model_file, setting
 
@@ -76,7 +77,7 @@ async def test_a_call_that_lost_its_leader_between_two_entries_does_not_say_that
         patch.setattr(replica, "propose", only_once)
         answer = await client.post("/work/add", json=items)
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
-    assert "first 500 commands" in answer.json()["detail"]
+    assert "500" in answer.json()["detail"]
     # Nothing was committed: then it is said so.
     answer = await client.post("/work/add", json=items)
     assert answer.json()["code"] == problems.REPLICA_CODES[error]
@@ -142,7 +143,7 @@ async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: ht
     assert [name for name, detail in told.items() if not detail] == ["free"]
     assert all(name in told["a"] for name in ("a", "b", "c"))
     assert "'unfit'" in told["after-unfit"]
-    assert "'fre', which does not exist" in told["typo"]
+    assert "'fre'" in told["typo"]
     alone = await client.post("/work/add", json=waits("typo", "fre"))
     assert (alone.status_code, alone.json()["code"]) == (400, "invalid")
 
@@ -150,8 +151,8 @@ async def test_items_that_would_wait_for_ever_are_refused_and_say_why(client: ht
 async def test_before_the_feature_level_is_raised_a_missing_item_is_noted(client: httpx.AsyncClient) -> None:
     answer = (await client.post("/work/add", json=[waits("b", "a"), waits("a"), waits("typo", "fre")])).json()
     notes = {r["work_id"]: r["note"] for r in answer["results"]}
-    assert "'fre', which does not exist" in notes["typo"]
-    assert "does not exist" not in notes["a"] + notes["b"]
+    assert "'fre'" in notes["typo"]
+    assert "'a'" not in notes["a"] + notes["b"]
 
 
 async def test_a_call_takes_at_least_one_and_at_most_a_thousand_items(client: httpx.AsyncClient) -> None:
@@ -161,7 +162,7 @@ async def test_a_call_takes_at_least_one_and_at_most_a_thousand_items(client: ht
     for items in ([], [*thousand, {"work_type": "t"}]):
         refused = await client.post("/work/add", json=items)
         assert refused.status_code == 400
-        assert "1 to 1000" in refused.json()["detail"]
+        assert "1000" in refused.json()["detail"]
 
 
 async def test_items_too_big_for_one_proposal_travel_in_several(
@@ -376,7 +377,7 @@ async def test_a_job_shows_how_often_its_program_was_started_again(
     shown = (await client.get("/jobs/sp-0.1")).json()["job"]["restarts"]
     assert (shown["count"], shown["error_class"], shown["error"]) == (2, "cuda", "CUDA error: lost")
     why = (await client.get("/work/sp-0")).json()["why"]["sentence"]
-    assert "failed there 2 times" in why
+    assert_mentions(why, "2", "CUDA error: lost")
 
 
 async def test_a_request_id_that_is_no_id_is_refused(client: httpx.AsyncClient) -> None:
@@ -477,9 +478,9 @@ PLAY = Template(argv=("p", "--games={games}", "--engine={engine}", "{seed}"), de
 @pytest.mark.parametrize(
     ("params", "words"),
     [
-        ({}, ["'play' asks for {games}", "it reads engine, games"]),
-        ({"engine": "policy"}, ["asks for {games}"]),
-        ({"game": 5}, ["asks for {games}"]),
+        ({}, ["play", "{games}", "engine, games"]),
+        ({"engine": "policy"}, ["{games}"]),
+        ({"game": 5}, ["{games}"]),
     ],
 )
 async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_that_do(client, replica, params, words):
@@ -489,7 +490,7 @@ async def test_an_item_that_does_not_fit_its_template_is_refused_with_the_names_
     assert (answer.status_code, answer.json()["code"]) == (400, "invalid")
     assert [word for word in words if word not in answer.json()["detail"]] == []
     misspelt = await client.post("/work/add", json={**wanted, "template": "paly"})
-    assert (misspelt.status_code, "template/paly exists; known are play" in misspelt.text) == (400, True)
+    assert_refused(misspelt, 400, "template/paly", "play")
     fits = {**wanted, "work_id": "fits", "params": {"games": 5}}
     many = (await client.post("/work/add", json=[wanted, fits])).json()
     assert [one["status"] for one in many["results"]] == ["rejected", "added"]
@@ -507,17 +508,16 @@ async def test_parameters_that_a_program_reads_from_its_item_are_taken_and_told(
     params = {"games": 5, "seed": 1, "colour": "red"}
     wanted = {"work_type": "x", "work_id": "w", "template": "play", "config": "hex_2p", "params": params}
     added = (await client.post("/work/add", json=wanted)).json()
-    assert "'play' does not name colour" in added["note"]
-    assert "'hex_2p' has no settings; known are hex8_2p" in added["note"]
+    assert_mentions(added["note"], "play", "colour", "hex_2p", "hex8_2p")
     assert replica.machine.state.work["w"].spec.params["colour"] == "red"
 
 
 async def test_a_type_that_is_misspelt_is_told_with_the_right_ones_and_one_of_its_own_is_not(client, replica):
     replica.run(setting("config/hex8_2p", HEX8))
-    for work_type, note in (("selfpaly", "has the type 'selfpaly'; known are selfplay, "), ("colour-survey", "")):
+    for work_type, misspelled in (("selfpaly", True), ("colour-survey", False)):
         wanted = {"work_type": work_type, "config": "hex8_2p"}
         said = (await client.post("/work/add", json=wanted)).json()["note"]
-        assert (note in said, "has the type" in said) == (True, bool(note))
+        assert ("selfplay, " in said) is misspelled, said
 
 
 async def test_a_misspelt_parameter_is_told_with_the_one_that_was_meant(client, replica):
@@ -526,7 +526,7 @@ async def test_a_misspelt_parameter_is_told_with_the_one_that_was_meant(client, 
     for body in (wanted, [wanted, wanted]):
         answer = (await client.post("/work/add", json=body)).json()
         for one in answer.get("results", [answer]):
-            assert "does not name Engin, which is in spec.json alone; known are engine, games" in one["note"]
+            assert_mentions(one["note"], "Engin", "spec.json", "engine, games")
 
 
 async def test_an_accepted_item_is_repeated_whatever_its_template_asks_for_since(client, replica):

@@ -36,7 +36,7 @@ def test_an_item_goes_from_the_queue_to_its_end_by_a_blocking_client(url: str, v
         added = cluster.work_add(NewWork(work_type="selfplay", config="hex8_2p", params={"games": 5}))
         assert cluster.work_add(NewWork(work_type="other", work_id="o1")).repeat is False
         assert cluster.pending().total == 2
-        assert "claim" in cluster.why(added.work_id).sentence
+        assert cluster.why(added.work_id) == cluster.work(added.work_id).why
         claimed = cluster.work_claim("w1", work_types=["selfplay"])
         assert claimed.work is not None
         job, fence = claimed.work.job, claimed.work.fence
@@ -163,7 +163,7 @@ def test_a_token_is_sent_without_what_nobody_sees_and_never_shown(tmp_path: Path
     with served(create_app(services_of(Voter("a", tmp_path), {}, token="der schlüssel"))) as url:
         with Client(url, token="\ufeffder schlüssel\r\n") as cluster:
             assert cluster.raft_state().role == "leader"
-        with pytest.raises(ValueError, match="the token cannot be used: it has a line break") as caught:
+        with pytest.raises(ValueError, match="token") as caught:
             Client(url, token="der\nschlüssel")
         assert "schlüssel" not in str(caught.value)
 
@@ -179,7 +179,7 @@ async def test_a_write_to_a_voter_that_knows_no_leader_is_repeated_until_there_i
 
 
 def test_a_call_with_an_unknown_parameter_names_the_known_ones() -> None:
-    with pytest.raises(TypeError, match=r"work_claim\(\) has no parameter 'max_item'; known are max_items, node_id, "):
+    with pytest.raises(TypeError, match=r"work_claim.*\bmax_item\b.*max_items, node_id, "):
         Client("127.0.0.1:1").work_claim("w", max_item=2)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match=r"'config_key'; known are config, "):
+    with pytest.raises(TypeError, match=r"config_key.*\bconfig, "):
         asyncio.run(AsyncClient("127.0.0.1:1").promote(config_key="hex8_2p"))  # type: ignore[call-arg]

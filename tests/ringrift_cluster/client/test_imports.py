@@ -29,7 +29,9 @@ OTHERS = {"click", "msgspec", "typing_extensions"}
 SLOW = {"asyncio", "difflib", "multiprocessing", "shutil", "subprocess", "unittest", "xml"}
 LIGHT = {
     "executors.backoff",
+    "executors.engines",
     "executors.jobs",
+    "executors.text",
     "executors.text.suggestions",
     "executors.text.numbers",
     "executors.engines.positions",

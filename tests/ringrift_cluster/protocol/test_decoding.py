@@ -39,8 +39,8 @@ class Worded(msgspec.Struct):
 @pytest.mark.parametrize(
     ("raw", "said"),
     [
-        (b'{"rows": ["quick", "thorouh"]}', "known are thorough, quick"),
-        (b'{"colour": "blue"}', "known are green, red"),
+        (b'{"rows": ["quick", "thorouh"]}', "thorough, quick"),
+        (b'{"colour": "blue"}', "green, red"),
     ],
 )
 def test_an_unknown_word_names_the_known_ones_with_the_nearest_first(raw: bytes, said: str) -> None:
@@ -55,18 +55,17 @@ def read(raw: bytes) -> Outer:
 @pytest.mark.parametrize(
     ("raw", "said"),
     [
-        (b'{"confg": "x"}', "known are config, inner, rows, named"),
-        (b'{"row": "x"}', "known are rows, config, inner, named"),
-        (b'{"inner": {"color": "x"}}', "known are colour, config"),
-        (b'{"rows": [{}, {"color": "x"}]}', "known are colour, config"),
-        (b'{"named": {"a": {"color": "x"}}}', "known are colour, config"),
-        (b'{"zzz": 1}', "known are config, inner, rows, named"),
+        (b'{"confg": "x"}', "config, inner, rows, named"),
+        (b'{"row": "x"}', "rows, config, inner, named"),
+        (b'{"inner": {"color": "x"}}', "colour, config"),
+        (b'{"rows": [{}, {"color": "x"}]}', "colour, config"),
+        (b'{"named": {"a": {"color": "x"}}}', "colour, config"),
+        (b'{"zzz": 1}', "config, inner, rows, named"),
     ],
 )
 def test_an_unknown_field_names_the_known_ones_with_the_nearest_first(raw: bytes, said: str) -> None:
-    with pytest.raises(Undecodable, match="unknown field") as raised:
+    with pytest.raises(Undecodable, match=rf"{said}(?!,)"):
         read(raw)
-    assert str(raised.value).endswith(said)
 
 
 def test_other_names_of_a_field_are_taken_wherever_it_stands() -> None:
@@ -90,7 +89,7 @@ def test_a_board_and_its_seats_are_a_config_wherever_one_is_taken(raw: bytes, co
 
 
 def test_seats_without_a_board_are_no_config() -> None:
-    with pytest.raises(Undecodable, match="unknown field `num_players`; known are config"):
+    with pytest.raises(Undecodable, match=r"num_players.*config"):
         read(b'{"num_players": 3}')
 
 
@@ -108,27 +107,27 @@ def test_another_name_beside_a_value_of_the_wrong_type_is_an_error_of_the_value(
 def test_items_in_a_list_or_an_object_are_told_of_their_own_fields() -> None:
     kind = NewWork | list[NewWork] | NewItems
     for raw in (b'[{"work_type": "a", "paramz": {}}]', b'{"items": [{"work_type": "a", "paramz": {}}]}'):
-        with pytest.raises(Undecodable, match="known are params, work_type, "):
+        with pytest.raises(Undecodable, match="params, work_type, "):
             decode_json(decode_items, raw, kind)
     (made,) = decode_json(decode_items, b'[{"type": "a", "config_key": "hex8_2p"}]', kind)
     assert (made.work_type, made.config) == ("a", "hex8_2p")
 
 
 def test_a_setting_names_its_known_fields() -> None:
-    with pytest.raises(ValueError, match=r"setting template/x: .* `arg`; known are argv, "):
+    with pytest.raises(ValueError, match=r"template/x.*`arg`.*argv, "):
         decode_setting("template/x", '{"arg": ["true"]}')
-    with pytest.raises(ValueError, match="no setting is called 'tmplate/x'"):
+    with pytest.raises(ValueError, match="tmplate/x"):
         decode_setting("tmplate/x", "{}")
-    with pytest.raises(ValueError, match="two heartbeats"):
+    with pytest.raises(ValueError, match="suspect_after_ms"):
         decode_setting("timing", '{"heartbeat_ms": 10000, "suspect_after_ms": 10000}')
 
 
 @pytest.mark.parametrize(
     ("raw", "said"),
     [
-        (b'{"config": "a",}', "JSON is malformed: line 1, column 16: no comma stands before a closing bracket"),
-        ('{"config": "ü"}'.encode("cp1252"), "line 1, column 13 is not in UTF-8"),
-        (b"\xef\xbb\xbf{}", "JSON begins with a byte order mark"),
+        (b'{"config": "a",}', r"\b1\b.*\b16\b"),
+        ('{"config": "ü"}'.encode("cp1252"), r"(?=.*UTF-8).*\b1\b.*\b13\b"),
+        (b"\xef\xbb\xbf{}", "UTF-8"),
         (b'{"config": 1}', "Expected `str`, got `int`"),
     ],
 )

@@ -47,11 +47,11 @@ def test_what_stands_in_a_field_decides_how_its_new_value_is_read(path, given, n
 @pytest.mark.parametrize(
     ("path", "given", "said"),
     [
-        ("trainign.window_games", "5", "config/x has no object trainign"),
-        ("weight.x", "5", "config/x has no object weight"),
-        ("steps.exprot.stage.priority", "5", "has no object steps.exprot.stage"),
-        ("weight", "1,234", "could mean 1234 or 1.234"),
-        ("training.stage.params.rate", [1], "a parameter is a text, a number, true or false"),
+        ("trainign.window_games", "5", "config/x.*trainign"),
+        ("weight.x", "5", "config/x.*weight"),
+        ("steps.exprot.stage.priority", "5", "steps.exprot.stage"),
+        ("weight", "1,234", r"1234.*1\.234"),
+        ("training.stage.params.rate", [1], "training.stage.params.rate"),
     ],
 )
 def test_what_cannot_be_read_changes_nothing_and_says_why(path, given, said):
@@ -67,4 +67,6 @@ def test_only_a_parameter_that_is_not_there_yet_has_to_be_one_that_the_template_
     assert setting_fields.template_asked("weight", value) == ""
     assert setting_fields.template_asked("steps.export.stage.params.size", value) == "train"
     assert setting_fields.unread("training.stage.params.steps", "train", template) == ""
-    assert "no parameter 'stesp'; known are steps, rate" in setting_fields.unread("a.params.stesp", "train", template)
+    problem = setting_fields.unread("a.params.stesp", "train", template)
+    assert "stesp" in problem
+    assert "steps, rate" in problem

@@ -100,4 +100,4 @@ async def test_a_reason_that_every_voter_gives_again_and_again_is_logged_once(
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
     (line,) = [one.getMessage() for one in caplog.records if "channel_lost" in one.getMessage()]
-    assert "--tls-ca names the cluster's ca.crt" in line
+    assert "--tls-ca" in line

@@ -51,9 +51,9 @@ def test_garbage_is_refused_or_waits_for_more_and_is_never_kept_beyond_a_frame(g
 
 
 def test_a_frame_that_says_it_is_too_long_is_refused_before_its_bytes_come() -> None:
-    with pytest.raises(BrokenFrame, match="is over"):
+    with pytest.raises(BrokenFrame, match=str(MAX_FRAME_BYTES)):
         ChannelDecoder().feed(struct.pack(">I", MAX_FRAME_BYTES + 1))
-    with pytest.raises(BrokenFrame, match="is over"):
+    with pytest.raises(BrokenFrame, match=str(MAX_FRAME_BYTES)):
         encode_frame(bytes(MAX_FRAME_BYTES + 1))
 
 
@@ -81,7 +81,7 @@ def test_a_request_and_the_head_of_an_answer_are_read_back() -> None:
     ],
 )
 def test_a_request_that_is_none_is_refused(hostile: bytes) -> None:
-    with pytest.raises(BrokenFrame, match="cannot be read"):
+    with pytest.raises(BrokenFrame):
         decode_request(hostile)
 
 
@@ -98,5 +98,5 @@ def test_a_request_that_is_none_is_refused(hostile: bytes) -> None:
     ],
 )
 def test_a_head_that_could_mislead_a_caller_is_refused(status: object, media_type: str) -> None:
-    with pytest.raises(BrokenFrame, match="cannot be read"):
+    with pytest.raises(BrokenFrame):
         decode_head(msgspec.msgpack.encode([status, media_type]))

@@ -123,7 +123,7 @@ async def test_a_node_is_asked_for_so_many_answers_at_a_time_and_no_more(tunnel:
     Node(tunnel)
     asking = [asyncio.create_task(tunnel.ask("n1", ASK)) for _ in range(server.MAX_OPEN_REQUESTS)]
     await asyncio.sleep(0)
-    with pytest.raises(TunnelBusy, match="come back later"):
+    with pytest.raises(TunnelBusy, match=str(server.MAX_OPEN_REQUESTS)):
         await tunnel.ask("n1", ASK)
     Node(tunnel, "n2")
     assert tunnel.open_requests["n2"] == 0, "its neighbour is not held up"
@@ -148,7 +148,7 @@ async def test_a_node_that_does_not_answer_loses_its_channel(
 ) -> None:
     monkeypatch.setattr(server, "HEAD_S", 0.01)
     node = Node(tunnel)
-    with pytest.raises(NoAnswer, match="did not answer"):
+    with pytest.raises(NoAnswer, match="n1"):
         await tunnel.ask("n1", ASK)
     assert node.channel.closed
     assert not tunnel.open_requests
@@ -157,18 +157,27 @@ async def test_a_node_that_does_not_answer_loses_its_channel(
 async def test_a_node_that_works_on_its_answer_keeps_its_channel(
     tunnel: TunnelServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "HEAD_S", 0.2)
+    loop = asyncio.get_running_loop()
+    now = loop.time()
+    monkeypatch.setattr(loop, "time", lambda: now)
     node = Node(tunnel)
     asking = asyncio.create_task(tunnel.ask("n1", ASK))
     ask = await node.asked()
     taking = asyncio.create_task(node.take(ask.id))
     node.says(BEAT)
-    with pytest.raises(NoAnswer, match="did not answer"):
+    while not node.body.empty():
+        await asyncio.sleep(0)
+    now += server.HEAD_S / 2
+    node.says(BEAT)
+    while not node.body.empty():
+        await asyncio.sleep(0)
+    now += server.HEAD_S / 2 + 0.1
+    with pytest.raises(NoAnswer, match="n1"):
         await asking
     assert not node.channel.closed
     assert not tunnel.open_requests
     node.says(BEAT)
-    assert await asyncio.wait_for(taking, 5) is False, "it need not work on: nobody waits"
+    assert await taking is False, "it need not work on: nobody waits"
 
 
 async def test_a_head_may_come_after_beats(tunnel: TunnelServer) -> None:

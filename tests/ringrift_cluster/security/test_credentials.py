@@ -158,7 +158,7 @@ def test_why_a_node_waits_is_logged_once_and_asked_ever_more_rarely(
 
     assert joining(Untrusted(*[(0, "")] * 10 * len(VOTERS)), tmp_path) is None
     (line,) = [one.getMessage() for one in caplog.records if "join_waits" in one.getMessage()]
-    assert "--tls-ca names the cluster's ca.crt" in line
+    assert "--tls-ca" in line
     assert slept[0] <= 2.0
     assert 7.5 <= slept[-1] <= 15.0
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from executors.agent.clones import LOCATION_FILE
 from ringrift_cluster.node.file_permissions import PRIVATE, make_private
 from ringrift_cluster.raft.data_dir import DataDir
 from tests.support.cluster import NodeProcess, eventually, free_ports
@@ -46,7 +47,7 @@ def test_a_node_in_a_directory_that_systemd_made_shows_others_its_name_alone(tmp
     voter.start()
     try:
         eventually(lambda: voter.get("/status")["ready"] and voter.get("/peers")["peers"], "the node to be ready", 60.0)
-        assert open_to_others(data) == {"lock", "node-id"}
+        assert open_to_others(data) == {"lock", "node-id", LOCATION_FILE}
         assert {path.name for pattern in PRIVATE for path in data.glob(pattern)} >= {"raft", "jobs", "ledger.sqlite"}
     finally:
         voter.terminate()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 import logging
+import re
 import ssl
 import threading
 from contextlib import asynccontextmanager
@@ -59,10 +60,10 @@ def test_a_certificate_that_names_two_nodes_names_none() -> None:
 def test_what_cannot_be_certified_is_refused_in_a_sentence() -> None:
     root, other = make_authority("root", NOW, 9), make_authority("other", NOW, 9)
     for authority, host, said in (
-        (root, "no host\u00e4", "host name"),
-        (KeyPair(root.cert, other.key), "h", "does not belong"),
-        (KeyPair(b"", root.key), "h", "no PEM certificate"),
-        (KeyPair(root.cert, b""), "h", "no unencrypted PEM key"),
+        (root, "no host\u00e4", "no host\u00e4"),
+        (KeyPair(root.cert, other.key), "h", "key"),
+        (KeyPair(b"", root.key), "h", "PEM.*certificate"),
+        (KeyPair(root.cert, b""), "h", "PEM.*key"),
     ):
         with pytest.raises(CertificateError, match=said):
             issue(authority, "a", True, (host,), NOW, 9)
@@ -119,13 +120,13 @@ def test_files_that_do_not_fit_together_are_named(authority: Authority, tmp_path
     other = authority.issue("v2")
     junk = tmp_path / "junk"
     junk.write_text("no certificate")
-    for files, said in (
-        (TlsFiles(good.ca, good.cert, other.key), "not a certificate and its key"),
-        (TlsFiles(junk), "no PEM certificate of an authority"),
-        (TlsFiles(tmp_path / "none"), "cannot be read"),
-        (TlsFiles(good.ca, tmp_path / "none", good.key), "cannot be read"),
+    for files, path in (
+        (TlsFiles(good.ca, good.cert, other.key), other.key),
+        (TlsFiles(junk), junk),
+        (TlsFiles(tmp_path / "none"), tmp_path / "none"),
+        (TlsFiles(good.ca, tmp_path / "none", good.key), tmp_path / "none"),
     ):
-        with pytest.raises(TlsError, match=said):
+        with pytest.raises(TlsError, match=re.escape(str(path))):
             Tls(files)
 
 
@@ -134,15 +135,15 @@ def test_files_that_are_saved_in_another_form_are_named_with_the_form(authority:
     assert good.cert is not None
     saved = tmp_path / "saved"
     forms = {
-        "saved in UTF-16": lambda text: text.decode().encode("utf-16"),
-        "line ends are those of old Macs": lambda text: text.replace(b"\n", b"\r"),
-        r"binary form \(DER\)": lambda text: ssl.PEM_cert_to_DER_cert(text.decode()),
+        "UTF-16": lambda text: text.decode().encode("utf-16"),
+        "Mac|CR": lambda text: text.replace(b"\n", b"\r"),
+        "DER": lambda text: ssl.PEM_cert_to_DER_cert(text.decode()),
     }
     for said, form in forms.items():
         saved.write_bytes(form(good.cert.read_bytes()))
-        with pytest.raises(TlsError, match=f"{saved} .*{said}"):
+        with pytest.raises(TlsError, match=f"{saved}.*({said})"):
             Tls(TlsFiles(good.ca, saved, good.key))
-        with pytest.raises(TlsError, match=f"{saved} .*{said}"):
+        with pytest.raises(TlsError, match=f"{saved}.*({said})"):
             Tls(TlsFiles(saved))
 
 
@@ -280,20 +281,22 @@ def test_a_certificate_that_would_convince_nobody_is_not_taken_into_use(authorit
     stranger = Authority(tmp_path / "stranger")
     tls = Tls(authority.issue("v1"))
     before = tls.facts
-    for pair, said in (
-        (authority.make("v2"), "of another node or role than the one in use"),
-        (authority.make("v1", voter=False), "of another node or role than the one in use"),
-        (authority.make("v1", days=0), "it ended at"),
-        (stranger.make("v1"), "no authority that is trusted here has signed it"),
+    for pair, valid in (
+        (authority.make("v2"), True),
+        (authority.make("v1", voter=False), True),
+        (authority.make("v1", days=0), False),
+        (stranger.make("v1"), False),
     ):
         files = authority.files("v1", pair)
         tls.refresh()
         assert tls.facts == before
-        assert said in tls.complaint
-        assert tls.complaint.endswith("the old files stay in use")
-        if "another node" not in said:
-            with pytest.raises(TlsError, match=said):
+        assert str(files.cert) in tls.complaint
+        if valid:
+            assert Tls(files).complaint == "", "only the change of identity is refused"
+        else:
+            with pytest.raises(TlsError) as refusal:
                 Tls(files)
+            assert str(refusal.value) in tls.complaint
     authority.issue("v1")
     tls.refresh()
     assert tls.complaint == ""
@@ -304,7 +307,7 @@ def test_a_certificate_that_ends_soon_is_spoken_of(authority: Authority, caplog:
     tls = Tls(authority.files("v1", authority.make("v1", days=30, age=25)))
     assert "event=tls_ends_soon" in caplog.text
     assert 4 * 86_400 < tls.metrics()["tls_certificate_left_seconds"] <= 5 * 86_400
-    assert tls.complaint.endswith("renew it (ringrift-node certs renew v1)")
+    assert "ringrift-node certs renew v1" in tls.complaint
     authority.issue("v1")
     tls.refresh()
     assert tls.complaint == ""
@@ -315,7 +318,7 @@ def test_a_node_that_runs_for_long_complains_of_its_certificate_three_weeks_befo
     cert, day = Path("v1.crt"), dt.timedelta(days=1)
     assert end_warning(cert, facts, NOW + 69 * day) == ""
     for days in (70, 89, 91):
-        assert "v1.crt ends on 2030-04-01, and is refused" in end_warning(cert, facts, NOW + days * day)
+        assert re.search(r"v1\.crt.*2030-04-01", end_warning(cert, facts, NOW + days * day))
 
 
 def test_a_certificate_that_is_issued_for_days_is_complained_of_in_its_last_third() -> None:
@@ -338,11 +341,11 @@ async def test_a_revoked_certificate_opens_nothing_and_what_it_opened_ends(autho
         with pytest.raises(ConnectionError):
             await answers(*old)
             await answers(*old)
-        with pytest.raises(ssl.SSLCertVerificationError, match="is revoked"):
+        with pytest.raises(ssl.SSLCertVerificationError, match="revoked"):
             await opened(port, client.http_client)
         # A renewed certificate is accepted again.
         tls.refresh()
-        assert "is revoked, so other nodes refuse it" in tls.complaint
+        assert "ringrift-node certs renew" in tls.complaint
         authority.issue("v1")
         tls.refresh()
         assert tls.complaint == ""
@@ -367,7 +370,7 @@ def test_http_clients_take_a_revoked_server_for_one_that_is_gone(authority: Auth
     assert tls.http_server is not None
     server = ThreadingHTTPServer(("127.0.0.1", 0), Answer)
     server.socket = tls.http_server.now.wrap_socket(server.socket, server_side=True)
-    serving = threading.Thread(target=server.serve_forever)
+    serving = threading.Thread(target=server.serve_forever, args=(0.01,))
     serving.start()
     url = f"https://127.0.0.1:{server.server_port}/"
 
@@ -378,11 +381,11 @@ def test_http_clients_take_a_revoked_server_for_one_that_is_gone(authority: Auth
             client.refresh()
             with pytest.raises((httpx.ReadError, httpx.WriteError)):
                 await http.get(url)
-            with pytest.raises(httpx.ConnectError, match="is revoked"):
+            with pytest.raises(httpx.ConnectError, match="revoked"):
                 await http.get(url)
         with (
             httpx.Client(verify=client_context(authority.ca)) as blocking,
-            pytest.raises(httpx.ConnectError, match="is revoked"),
+            pytest.raises(httpx.ConnectError, match="revoked"),
         ):
             blocking.get(url)
 
@@ -406,23 +409,24 @@ def test_a_list_that_is_older_forged_or_gone_does_not_take_the_place_of_a_newer_
     assert tls.metrics()["tls_revoked_certificates"] == 2
     other = Authority(tmp_path / "other")
     other.issue("v2")
-    for text, said in (
-        (older, "gone or older"),
-        (other.revoke("v2"), "gone or older"),
-        (b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----", "a damaged list"),
-        (b"", "no list of revoked"),
-        (None, "gone or older"),
+    for text, readable in (
+        (older, True),
+        (other.revoke("v2"), True),
+        (b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----", False),
+        (b"", False),
+        (None, True),
     ):
         if text is None:
             crl.unlink()
         else:
             crl.write_bytes(text)
         tls.refresh()
-        assert said in tls.complaint
+        assert str(crl) in tls.complaint
         assert tls.metrics()["tls_revoked_certificates"] == 2
-        if "gone" not in said:
-            with pytest.raises(TlsError, match=said):
+        if not readable:
+            with pytest.raises(TlsError) as refusal:
                 Tls(tls.files)
+            assert str(refusal.value) in tls.complaint
 
 
 def test_the_list_of_an_authority_that_was_taken_out_keeps_no_node_from_its_work(
@@ -440,7 +444,8 @@ def test_the_list_of_an_authority_that_was_taken_out_keeps_no_node_from_its_work
     authority.ca.write_bytes(other.pair.cert)
     tls.refresh()
     for one in (tls, Tls(files)):
-        assert "holds no list of revoked certificates that an authority in" in one.complaint
+        assert str(authority.directory / "ca.crl") in one.complaint
+        assert str(authority.ca) in one.complaint
         assert one.metrics()["tls_revoked_certificates"] == 0
     assert client_context(authority.ca)
     (authority.directory / "ca.crl").unlink()

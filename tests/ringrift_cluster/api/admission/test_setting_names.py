@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import httpx
@@ -27,11 +28,11 @@ async def put(client: httpx.AsyncClient, name: str, value: Any) -> httpx.Respons
         ("controller/scaling", OFF, "autoscaling"),
         ("controller/xyz", OFF, "placement"),
         ("controler/watch", OFF, "controller/watch"),
-        ("timng", {}, "mean timing"),
+        ("timng", {}, "timing"),
         ("timing", {"timeout_ms": {"trainig": 600_000}}, "training"),
         ("timing", {"lease_ms": {"defualt": 600_000}}, "default"),
         ("timing", {"lease_ms": {"Selfplay": 600_000}}, "selfplay"),
-        ("artifacts", {"copies": {"models": 3}}, "mean model?"),
+        ("artifacts", {"copies": {"models": 3}}, "model"),
         ("schedule", {"shares": {"self-play": 3}}, "selfplay"),
     ],
 )
@@ -41,7 +42,7 @@ async def test_a_misspelled_name_is_refused_and_changes_nothing(
     before = dict(replica.machine.state.settings)
     response = await put(client, name, value)
     assert (response.status_code, response.json()["code"]) == (400, "invalid")
-    assert meant in response.json()["detail"]
+    assert re.search(rf"\b{meant}\b", response.json()["detail"])
     assert replica.machine.state.settings == before
 
 
