@@ -81,7 +81,7 @@ REFUSALS: dict[str, list[Request]] = {
         ),
         ("POST /tournament/start", {"config": CONFIG, "players": "champion,g2", "rounds": 3}),
         ("POST /abtest/create", {"config": CONFIG, "model_a": "g2@version:1a2b", "model_b": "g2"}),
-        ("POST /ssh_tournament/run", {"board": "square8", "tiers": "D1"}),
+        ("POST /ssh_tournament/run", {"run_id": "r", "board": "square8", "tiers": "D1"}),
         ("POST /games/play", {"config": CONFIG, "player": 3}),
     ],
     "experiments": [

@@ -88,7 +88,7 @@ async def test_what_a_branch_has_learnt_plays_under_the_name_of_the_branch(
 @pytest.mark.parametrize(
     ("players", "status", "values"),
     [
-        (["champion", "g12"], 404, ("g12", "g2, g1")),
+        (["champion", "g12"], 404, ("'g12'", "g2, g1")),
         (["champion", "radnom"], 404, ("radnom", "random")),
         (["champion", "random@gumbel-mcts:4"], 400, ("random", "@gumbel")),
         (["champion", "0" * 64], 404, ("000000",)),
@@ -242,7 +242,7 @@ async def test_models_have_the_names_of_players_wherever_one_is_asked_for(
     for path in ("/models/promote", "/models/rollback", "/gauntlet/run"):
         reason = {} if "gauntlet" in path else {"reason": "a test"}
         refused = await post(client, path, 404, config=CONFIG, model="g12", **reason)
-        assert_mentions(refused["detail"], CONFIG, "g12", "g2, g1")
+        assert_mentions(refused["detail"], CONFIG, "'g12'", "g2, g1")
     promoted = await post(client, "/models/promote", config=CONFIG, model="g2", reason="it is better")
     assert promoted["result"] == {"model": DIGEST, "previous": CHAMPION}
     back = await post(client, "/models/rollback", config=CONFIG, model=CHAMPION[:8], reason="it is not")
