@@ -1,7 +1,9 @@
 """The optimizer of the nets: Muon for the kernels of their blocks, AdamW for everything else.
 
-Written out because the first use of torch.optim imports the compiler, which costs a short job more
-seconds than its training.
+torch.optim is not used because its optimizers import torch's compiler, which adds 3 s to the start of every training
+job. A fresh process that trains one step takes 7.5 CPU seconds with torch.optim.Muon and AdamW, and 4.4 with this
+module (medians of three alternating runs with compiled bytecode; torch 2.13 on a busy 2-core AMD EPYC). torch's Muon
+also computes different updates: it orthogonalizes in bfloat16 and does not preserve the norm of a kernel.
 """
 
 from __future__ import annotations
