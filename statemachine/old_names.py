@@ -22,23 +22,27 @@ _TYPES = "ringrift_cluster.protocol"
 #: the types of bodies, queries and answers in 0.2.0
 _BODIES = "ringrift_cluster.api.types"
 
+#: Modules that moved as a whole. The old name is the same module object, so `import *` and assignments work too.
+MOVED = {
+    "executors.workloads.boards": "executors.workloads.games.boards",
+    "executors.workloads.compiled": "executors.workloads.nn.compiled",
+    "executors.workloads.compiled_stem": "executors.workloads.nn.compiled_stem",
+    "executors.workloads.dropk": "executors.workloads.games.dropk",
+    "executors.workloads.game": "executors.workloads.games.base",
+    "executors.workloads.grid": "executors.workloads.games.grid",
+    "executors.workloads.lines": "executors.workloads.nn.lines",
+    "executors.workloads.modelfile": "executors.workloads.nn.modelfile",
+    "executors.workloads.net": "executors.workloads.nn.net",
+    "executors.workloads.onnx_graph": "executors.workloads.nn.onnx_graph",
+    "executors.workloads.optimizer": "executors.workloads.nn.optimizer",
+    "executors.workloads.window": "executors.workloads.nn.dataset",
+}
+
 #: the released module, and where its names are today. Further ones of the API are in the package of the types.
 PLACES: dict[str, tuple[str, ...]] = {
     "executors.outcome": ("executors.types",),
     "executors.storage": ("executors.types",),
     "executors.trial": ("executors.types",),
-    "executors.workloads.boards": ("executors.workloads.games.boards",),
-    "executors.workloads.compiled": ("executors.workloads.nn.compiled",),
-    "executors.workloads.compiled_stem": ("executors.workloads.nn.compiled_stem",),
-    "executors.workloads.dropk": ("executors.workloads.games.dropk",),
-    "executors.workloads.game": ("executors.workloads.games.base",),
-    "executors.workloads.grid": ("executors.workloads.games.grid",),
-    "executors.workloads.lines": ("executors.workloads.nn.lines",),
-    "executors.workloads.modelfile": ("executors.workloads.nn.modelfile",),
-    "executors.workloads.net": ("executors.workloads.nn.net",),
-    "executors.workloads.onnx_graph": ("executors.workloads.nn.onnx_graph",),
-    "executors.workloads.optimizer": ("executors.workloads.nn.optimizer",),
-    "executors.workloads.window": ("executors.workloads.nn.dataset",),
     "ringrift_cluster.api.admin": (f"{_TYPES}.admin", f"{_TYPES}.voters"),
     "ringrift_cluster.api.gpus": (f"{_TYPES}.peers",),
     "ringrift_cluster.api.items": (f"{_TYPES}.work",),
@@ -90,7 +94,8 @@ class OldModules:
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, OldModules, is_package=name == _BODIES) if places(name) is not None else None  # type: ignore[arg-type]
+        is_released = name in MOVED or places(name) is not None
+        return ModuleSpec(name, OldModules, is_package=name == _BODIES) if is_released else None  # type: ignore[arg-type]
 
     @staticmethod
     def create_module(spec: ModuleSpec) -> None:
@@ -98,7 +103,11 @@ class OldModules:
 
     @staticmethod
     def exec_module(module: ModuleType) -> None:
-        vars(module)["__getattr__"] = names_of(module.__name__)
+        if module.__name__ in MOVED:
+            # An import returns the entry of sys.modules, not the module that was created for it.
+            sys.modules[module.__name__] = import_module(MOVED[module.__name__])
+        else:
+            vars(module)["__getattr__"] = names_of(module.__name__)
 
 
 # The last one to be asked, so that it finds only what is nowhere else.

@@ -26,3 +26,7 @@ def test_an_unknown_name_of_an_old_module_is_an_error(name: str) -> None:
 def test_a_module_that_never_was_is_an_error(name: str) -> None:
     with pytest.raises(ModuleNotFoundError, match=name):
         import_module(name)
+
+
+def test_a_moved_module_is_the_same_object_under_its_old_name() -> None:
+    assert import_module("executors.workloads.boards") is import_module("executors.workloads.games.boards")

@@ -158,8 +158,12 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     scores = linear(hidden, weights["score.weight"], weights["score.bias"])
     graph.add("Softmax", graph.add("Transpose", scores, perm=[1, 0]), result="scores")
     planes = (game.codes - 1) * (len(existing_cells(game)) + 1) + game.players
-    outputs: dict[str, Shape] = {"logits": ("batch", game.actions), "scores": ("batch", game.players)}
-    return graph.encode({"inputs": (planes, "batch")}, outputs)
+    shapes: dict[str, Shape] = {
+        "inputs": (planes, "batch"),
+        "logits": ("batch", game.actions),
+        "scores": ("batch", game.players),
+    }
+    return graph.encode({"inputs": "float32"}, ["logits", "scores"], shapes)
 
 
 @dataclass(frozen=True, slots=True)

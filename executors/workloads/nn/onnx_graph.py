@@ -57,22 +57,33 @@ class Graph:
         self._nodes.append(_message((1, value), *results, (4, "Split"), (5, _attribute("num_outputs", count))))
         return names
 
-    def encode(self, inputs: Mapping[str, Shape], outputs: Mapping[str, Shape]) -> bytes:
-        """Return the bytes of a model with these float32 inputs and outputs."""
+    def encode(
+        self, inputs: Mapping[str, str], outputs: Sequence[str], shapes: Mapping[str, Shape] | None = None
+    ) -> bytes:
+        """Return the bytes of a model. ``inputs`` maps names to number types; outputs with a shape are float32.
+
+        The format requires a shape for each input and output. ONNX Runtime infers those that ``shapes`` lacks.
+        """
+        shapes = shapes or {}
         graph = _message(
             *((1, node) for node in self._nodes),
             (2, "graph"),
             *((5, constant) for constant in self._constants),
-            *((11, _value_info(name, shape)) for name, shape in inputs.items()),
-            *((12, _value_info(name, shape)) for name, shape in outputs.items()),
+            *((11, _value_info(name, _NUMBERS[kind], shapes.get(name))) for name, kind in inputs.items()),
+            *(
+                (12, _value_info(name, FLOAT32, shapes[name]) if name in shapes else _message((1, name)))
+                for name in outputs
+            ),
         )
         return _message((1, IR_VERSION), (7, graph), (8, _message((2, OPERATORS))))
 
 
-def _value_info(name: str, shape: Shape) -> bytes:
-    """Encode a ValueInfoProto. The format requires a type and a shape for each input and output of a graph."""
-    axes = [(1, _message((1 if isinstance(size, int) else 2, size))) for size in shape]
-    tensor_type = _message((1, FLOAT32), (2, _message(*axes)))
+def _value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
+    """Encode a ValueInfoProto."""
+    tensor_type = _message((1, number_type))
+    if shape is not None:
+        axes = [(1, _message((1 if isinstance(size, int) else 2, size))) for size in shape]
+        tensor_type += _message((2, _message(*axes)))
     return _message((1, name), (2, _message((1, tensor_type))))
 
 
