@@ -60,6 +60,25 @@ def test_printed_losses_are_kept_while_the_program_runs(folder: Path) -> None:
     assert kept(folder)[2:] == [(3, {"train_loss": 0.125})]
 
 
+def test_tensorboard_shows_the_recorded_losses_of_a_run(folder: Path) -> None:
+    event_multiplexer = pytest.importorskip("tensorboard.backend.event_processing.event_multiplexer")
+    add(folder / "stdout.log", "step 1 policy_loss 2.5 value_loss 0.75\n")
+    recorder(folder).look(1_800_000_000)
+    add(folder / "stdout.log", "step 300 policy_loss 0.125\n")
+    recorder(folder).look(1_800_000_060, ended=True)
+    board = event_multiplexer.EventMultiplexer().AddRunsFromDirectory(str(folder.parents[1] / "losses")).Reload()
+    run = f"{CONFIG}/g12"
+    assert list(board.Runs()) == [run]
+    scalars = {
+        tag: [(event.step, event.wall_time, event.value) for event in board.Scalars(run, tag)]
+        for tag in board.Runs()[run]["scalars"]
+    }
+    assert scalars == {
+        "policy_loss": [(1, 1_800_000_000, 2.5), (300, 1_800_000_060, 0.125)],
+        "value_loss": [(1, 1_800_000_000, 0.75)],
+    }
+
+
 def test_the_next_process_of_a_node_goes_on_and_mends_what_the_last_one_left(folder: Path) -> None:
     add(folder / "stdout.log", "step 1 loss 0.5\n")
     recorder(folder).look(1000)
@@ -136,6 +155,7 @@ def test_a_program_that_starts_again_goes_on_from_its_checkpoint(folder: Path) -
 def test_a_node_remembers_so_many_trainings(tmp_path: Path) -> None:
     for number in range(5):
         (tmp_path / "hex8_2p" / f"g{number}").mkdir(parents=True)
+        os.utime(tmp_path / "hex8_2p" / f"g{number}", (1_000 + number, 1_000 + number))
     loss_recorder.forget_oldest(tmp_path, 2)
     assert sorted(path.name for path in tmp_path.glob("*/*")) == ["g3", "g4"]
 
