@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from executors.engines import positions
@@ -24,22 +26,23 @@ def test_lines_of_text_stay_as_they_are() -> None:
 @pytest.mark.parametrize(
     ("printed", "why"),
     [
-        (b"\n", "no positions"),
-        (b'{"board": ["."]}\nloading\n', "line 2 .* loading"),
-        (b'{"board": []}', "line 1"),
+        (b"\n", None),
+        (b'{"board": ["."]}\nloading\n', r"\b2\b.*loading"),
+        (b'{"board": []}', "board"),
         (b'{"board": ["."], "value": [2]}', "value"),
-        (b'{"board": ["\xff"]}', "line 1"),
-        (b'{"board": ["."]}\n' * 5_001, "at most 5000"),
+        (b'{"board": ["\xff"]}', r"\b1\b"),
+        (b'{"board": ["."]}\n' * 5_001, "5000"),
     ],
+    ids=lambda value: str(value)[:20],
 )
-def test_what_is_no_game_says_why(printed: bytes, why: str) -> None:
+def test_what_is_no_game_says_why(printed: bytes, why: str | None) -> None:
     with pytest.raises(NoPositions, match=why):
         positions.read(printed)
 
 
 @pytest.mark.parametrize(
-    ("value", "said"),
-    [((0.0, 1.0), "player 2 won"), ((0.5, 0.5), "a draw"), ((0.5, 0.5, 0.0), "players 1 and 2 drew"), ((), "")],
+    ("value", "winners"), [((0.0, 1.0), ["2"]), ((0.5, 0.5), []), ((0.5, 0.5, 0.0), ["1", "2"]), ((), [])]
 )
-def test_the_value_of_the_last_position_is_the_result(value: tuple[float, ...], said: str) -> None:
-    assert positions.result(Position(board=(".",), value=value)) == said
+def test_the_value_of_the_last_position_is_the_result(value: tuple[float, ...], winners: list[str]) -> None:
+    result = positions.result(Position(board=(".",), value=value))
+    assert (bool(result), re.findall(r"\d", result)) == (bool(value), winners)

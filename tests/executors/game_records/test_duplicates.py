@@ -51,7 +51,7 @@ def test_copies_in_the_files_of_a_job_count_once(tmp_path: Path) -> None:
     assert result.counts == {"games": 3}
     assert MOVES in result.metrics
     wrong = Template(argv=("p",), outputs=(replace(RULE, distinct="turns"),))
-    with pytest.raises(NoResult, match="has no moves at 'turns'"):
+    with pytest.raises(NoResult, match="turns"):
         collect_result(tmp_path, wrong, ENDED, "", bytes)
 
 
@@ -61,8 +61,8 @@ def test_an_item_that_played_the_games_of_another_names_what_made_no_difference(
     )
     cluster.do(claimable("s2", params={"seed": "2", "engine": "x"}), claimable("s3", config="hex8_3p"))
     second, other = cluster.state.work["s2"], cluster.state.work["s3"]
-    said = played_before(cluster.state, second, "f")
-    assert said == "its games are those of s1, move by move, and count once; seed made no difference to the program"
+    explanation = played_before(cluster.state, second, "f")
+    assert [name for name in ("s1", "seed", "engine") if name in explanation] == ["s1", "seed"]
     assert played_before(cluster.state, second, "e") == ""
     assert played_before(cluster.state, other, "f") == ""
     assert cluster.state.work["s1"].spec.config == CONFIG

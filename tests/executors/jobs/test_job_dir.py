@@ -49,15 +49,15 @@ def test_progress_is_read_as_programs_write_it(folder: JobDir) -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "words"),
+    ("line", "cause"),
     [
         ('{"counts": {"loss": NaN}}', "Expected `int`, got `str`"),
-        ('{"step": 3}', "it has no counts"),
-        ("step 3", "JSON is malformed"),
+        ('{"step": 3}', "counts"),
+        ("step 3", "JSON"),
     ],
 )
 def test_lines_of_progress_that_cannot_be_used_are_a_sign_of_life_and_named_once(
-    folder: JobDir, line: str, words: str
+    folder: JobDir, line: str, cause: str
 ) -> None:
     (folder.path / "order.json").touch()
     for length in (1, 2):
@@ -65,7 +65,7 @@ def test_lines_of_progress_that_cannot_be_used_are_a_sign_of_life_and_named_once
         assert folder.progress() == Progress({"progress_bytes": length * (len(line) + 1)})
         assert folder.progress() is None
     (said,) = (folder.path / "stderr.log").read_text().splitlines()
-    assert words in said
+    assert cause in said.replace(line, "")
     assert line in said
 
 

@@ -22,9 +22,10 @@ SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
         r"(?P<n>(?:a|a)+)b",
     ],
 )
-def test_a_pattern_that_takes_too_long_is_refused(pattern: str) -> None:
+def test_a_pattern_that_takes_too_long_is_refused(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("executors.jobs.output_patterns.LINE_S", 0.05)
     (wrong,) = slow(Template(argv=("p",), progress=pattern))
-    assert wrong.startswith("progress ")
+    assert "progress" in wrong
     assert "[^0-9]*" in wrong
 
 

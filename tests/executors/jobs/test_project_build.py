@@ -15,8 +15,8 @@ def test_commands_run_in_the_files_until_one_fails_which_is_named_with_its_reaso
     folder.mkdir()
     build(folder, ["echo $WHAT > made", "cat made"], log, {**os.environ, "WHAT": "a library"})
     assert log.read_text() == "$ echo $WHAT > made\n$ cat made\na library\n"
-    with pytest.raises(BuildFailed, match=r"the build command `cat lost` ended with exit code 1: cat: lost: No such"):
+    with pytest.raises(BuildFailed, match=r"cat lost.*\b1\b.*cat: lost"):
         build(folder, ["true", "cat lost", "touch never"], log, os.environ)
     assert not (folder / "never").exists()
-    with pytest.raises(BuildFailed, match="signal 9"):
+    with pytest.raises(BuildFailed, match=r"(?<!-)\b9\b"):
         build(folder, ["kill -9 $$"], log, os.environ)

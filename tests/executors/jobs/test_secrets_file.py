@@ -39,13 +39,14 @@ def test_a_file_means_the_same_however_it_was_saved(tmp_path: Path, text: str, e
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("KEY=hidden\nhidden\n", "line 2 is not"),
-        ("KEY: hidden\n", "line 1 is not"),
-        ('KEY="hidden\n', "line 1 is not"),
-        ("set KEY=hidden\n", "line 1 is not"),
-        ("RINGRIFT_AUTH_TOKEN=hidden\n", "take the line out"),
-        ("KEY=hidden" * 10_000, "more than 65536 bytes"),
+        ("KEY=hidden\nhidden\n", "line 2"),
+        ("KEY: hidden\n", "line 1"),
+        ('KEY="hidden\n', "line 1"),
+        ("set KEY=hidden\n", "line 1"),
+        ("RINGRIFT_AUTH_TOKEN=hidden\n", "RINGRIFT_AUTH_TOKEN"),
+        ("KEY=hidden" * 10_000, "65536"),
     ],
+    ids=lambda value: value[:20],
 )
 def test_what_cannot_be_meant_is_refused_without_a_word_of_it(tmp_path: Path, text: str, words: str) -> None:
     path = tmp_path / "programs.env"
@@ -73,7 +74,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"length": len(os.environ[
         assert [path for path in written if b"s3cret" in path.read_bytes()] == []
         assert "s3cret" not in str(one.cluster.commands)
         file.chmod(0o644)
-        await eventually(lambda: "other users can read it" in one.cluster.state.peers["n1"].facts.not_ready)
+        await eventually(lambda: "chmod 600" in one.cluster.state.peers["n1"].facts.not_ready)
         file.chmod(0o600)
         await eventually(lambda: not one.cluster.state.peers["n1"].facts.not_ready)
 
@@ -85,5 +86,5 @@ def test_a_template_that_is_tried_on_a_node_gets_them_too(tmp_path: Path) -> Non
     asks = program("import os; print(len(os.environ['KEY']), 'games')", summary="(?P<games>[0-9]+) games")
     assert Trial(tmp_path / "a", asks, {}, {}, program_env_file=file).run().counts == {"games": 8}
     file.chmod(0o640)
-    with pytest.raises(TrialError, match="other users can read it"):
+    with pytest.raises(TrialError, match="chmod 600"):
         Trial(tmp_path / "b", asks, {}, {}, program_env_file=file)

@@ -62,10 +62,10 @@ def test_a_place_is_filled_by_parameter_then_input_then_built_in(text: str, fill
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("{nothing}", ["argv[1]", "{nothing}", "known here are games, model"]),
+        ("{nothing}", ["argv[1]", "{nothing}", "games, model"]),
         ("{inputs:other}", ["argv[1]", "{inputs:other}"]),
-        ("{", ["argv[1]", "single '{'"]),
-        ("a}b", ["single '}'"]),
+        ("{", ["argv[1]", "'{'"]),
+        ("a}b", ["'}'"]),
         ("{}", ["{}"]),
     ],
 )
@@ -77,7 +77,7 @@ def test_a_place_that_cannot_be_filled_is_named(text: str, words: list[str]) -> 
 
 @pytest.mark.parametrize("text", ["s3cret{nothing}", "s3cret{"])
 def test_an_error_names_a_variable_and_not_its_text(text: str) -> None:
-    with pytest.raises(TemplateError, match=r"env TOKEN (asks for|has a single)") as error:
+    with pytest.raises(TemplateError, match="TOKEN") as error:
         render(Template(argv=("p",), env={"TOKEN": text}), WORK, job(), PATHS, {})
     assert "s3cret" not in str(error.value)
 
@@ -129,11 +129,11 @@ def test_list_files_are_found_everywhere_and_have_flat_names() -> None:
     ("template", "problem"),
     [
         (Template(argv=("p", "{a b}")), "{a b}"),
-        (Template(argv=("p", "{")), "single"),
-        (Template(argv=(" ",)), "argv[0] is empty"),
+        (Template(argv=("p", "{")), "'{'"),
+        (Template(argv=(" ",)), "argv[0]"),
         (Template(argv=("p",), env={"A=B": "x"}), "'A=B'"),
-        (Template(argv=("p\0",)), "zero byte"),
-        (Template(argv=("p",), progress="".join(f"(?P<a{n}>.)" for n in range(33))), "33 named groups"),
+        (Template(argv=("p\0",)), "argv[0]"),
+        (Template(argv=("p",), progress="".join(f"(?P<a{n}>.)" for n in range(33))), "33"),
     ],
 )
 def test_a_template_that_can_fit_no_item_is_refused(template: Template, problem: str) -> None:
@@ -152,7 +152,7 @@ def test_built_ins_are_the_documented_ones() -> None:
 
 def test_a_corner_that_the_template_does_not_ask_for_is_not_known() -> None:
     for name in ("tree", "home", "tmp"):
-        with pytest.raises(TemplateError, match="nothing provides"):
+        with pytest.raises(TemplateError, match=f"{{{name}}}"):
             render(Template(argv=("p", f"{{{name}}}")), WORK, job(), PATHS, {})
 
 
@@ -169,7 +169,9 @@ def test_an_argument_is_given_once_for_each_input_with_a_prefix() -> None:
     none = Paths(Path("/j"), "py")
     assert templates.render(template, AddWork("w", "t"), job(), none, {}).argv == ("p", "x")
     assert templates.render(template, AddWork("w", "t", params={"games": "g"}), job(), none, {}).argv[1] == "--db=g"
-    assert "stands in argv only" in templates.validate(Template(argv=("p",), cwd="{each:games}"))[0]
+    assert validate(template) == []
+    (problem,) = validate(Template(argv=("p",), cwd="{each:games}"))
+    assert "cwd" in problem
 
 
 def test_an_input_has_the_ending_that_a_program_insists_on() -> None:

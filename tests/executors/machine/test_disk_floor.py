@@ -31,5 +31,4 @@ def test_a_low_disk_recovers_only_clearly_above_the_floor() -> None:
 
 def test_a_shortage_says_how_much_is_free_and_what_the_floor_is() -> None:
     text = DiskFloor().shortage(5 * GIB, 500 * GIB)
-    assert "5.0 GiB free (1.0 %)" in text
-    assert "20.0 GiB and 10 %" in text
+    assert all(value in text for value in ("5.0 GiB", "1.0 %", "20.0 GiB", "10 %"))

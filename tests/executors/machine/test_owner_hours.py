@@ -50,31 +50,33 @@ def test_hours_are_read_as_people_write_them(text: str, given: tuple[str, ...], 
     assert all(hours.notice(at(one)) for one in kept)
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
-        ("always", "'always' is no day; write `20:00-08:00`"),
-        ("T 8-9", "'t 8-9' is neither"),
-        ("20:00", "'20:00' is neither a day nor a span"),
-        ("25:00-08:00", "25:00 is no time of day"),
-        ("13pm-8am", "13:00pm is no time of day"),
-        ("20:61-08:00", "20:61 is no time of day"),
-        ("Sat Sun, 20:00-08:00", "is 20:00-08:00 meant for all days before it"),
-        ("Sat Sun, Mon-Fri 20-8", "is 20-8 meant for all days"),
-        ("20:00-08:00-09:00", "neither"),
-        (",", "names no hours"),
-    ],
-)
-def test_what_is_not_clear_is_refused(text: str, said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+#: invalid hours, and the part of each that the error must quote
+INVALID_HOURS = {
+    "always": "always",
+    "T 8-9": "t 8-9",
+    "20:00": "'20:00'",
+    "25:00-08:00": "25:00",
+    "13pm-8am": "13:00pm",
+    "20:61-08:00": "20:61",
+    "Sat Sun, 20:00-08:00": "20:00-08:00",
+    "Sat Sun, Mon-Fri 20-8": "20-8",
+    "20:00-08:00-09:00": "09:00",
+    ",": None,
+}
+
+
+@pytest.mark.parametrize(("text", "part"), INVALID_HOURS.items())
+def test_what_is_not_clear_is_refused(text: str, part: str | None) -> None:
+    with pytest.raises(ValueError, match=part):
         OwnerHours(text)
 
 
 def test_a_node_says_when_it_works_again_and_starts_nothing_shortly_before_the_end() -> None:
     hours = OwnerHours("Mon-Fri 20:00-08:00")
-    assert hours.notice(at("Sat 09:00")) == "its owner has it until Mon 20:00"
+    assert "Mon 20:00" in hours.notice(at("Sat 09:00"))
     assert hours.refusal(at("Tue 07:44")) == ""
-    assert hours.refusal(at("Tue 07:46")).startswith("its owner has it from Tue 08:00 on")
+    assert hours.notice(at("Tue 07:46")) == ""
+    assert "Tue 08:00" in hours.refusal(at("Tue 07:46"))
     assert OwnerHours("daily").refusal(at("Sun 23:59")) == ""
 
 
@@ -94,7 +96,7 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
     options = replace(OPTIONS, notice=notice, notice_every_s=0.05, upkeep_every_s=0.05)
     async with node(tmp_path / "n1", options=options) as one:
         cluster = one.cluster
-        assert "until Mon 20:00" in cluster.state.peers["n1"].facts.not_ready, "it joins without taking work"
+        assert "Mon 20:00" in cluster.state.peers["n1"].facts.not_ready, "it joins without taking work"
         now[0] = at("Mon 21:00")
         await eventually(lambda: not cluster.state.peers["n1"].facts.not_ready)
         cluster.setting("template/counts", program(COUNTS))
@@ -106,10 +108,10 @@ async def test_when_the_hours_end_jobs_save_and_stop_and_the_node_works_again_la
             await one.says(job.job, "up")
             await eventually(lambda job=job: cluster.state.jobs[job.job].actual is Actual.RUNNING)
         now[0] = at("Tue 07:50")
-        await eventually(lambda: "from Tue 08:00 on" in cluster.state.peers["n1"].facts.not_ready)
+        await eventually(lambda: "Tue 08:00" in cluster.state.peers["n1"].facts.not_ready)
         assert cluster.work("counts").status is WorkStatus.RUNNING
         now[0] = at("Tue 08:00")
-        await eventually(lambda: "until Tue 20:00" in cluster.state.peers["n1"].facts.not_ready)
+        await eventually(lambda: "Tue 20:00" in cluster.state.peers["n1"].facts.not_ready)
         await eventually(lambda: cluster.work("counts").status is WorkStatus.PENDING)
         await eventually(lambda: cluster.work("part").status is WorkStatus.COMPLETED)
         assert [row.kind for row in cluster.state.artifacts.values()].count("checkpoint") == 1

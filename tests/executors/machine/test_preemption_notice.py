@@ -12,8 +12,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
+from functools import partialmethod
 from pathlib import Path
 
+import httpx
 import psutil
 import pytest
 from msgspec.structs import replace as replace_struct
@@ -22,6 +24,7 @@ from executors.machine import preemption_notice
 from executors.machine.disk_floor import DiskFloor
 from executors.machine.preemption_notice import PreemptionNotice
 from statemachine.schema.jobs import Actual
+from statemachine.schema.peers import PREEMPTED
 from statemachine.schema.work import WorkStatus
 from tests.executors.agent.runner.steps.test_checkpoints import COUNTS
 from tests.executors.agents import KEEPS_A_PART, OPTIONS, WAIT, node, program
@@ -65,7 +68,7 @@ def test_a_file_that_appears_is_a_notice(tmp_path: Path) -> None:
     notice = PreemptionNotice(file)
     assert asyncio.run(notice.poll()) == ""
     file.write_text("in 120 s\nand more\n")
-    assert asyncio.run(notice.poll()) == "its provider takes this machine away: in 120 s"
+    assert asyncio.run(notice.poll()) == f"{PREEMPTED}: in 120 s"
     file.write_text("")
     assert str(file) in asyncio.run(notice.poll())
 
@@ -190,8 +193,8 @@ class Amazon(http.server.BaseHTTPRequestHandler):
     def do_PUT(self) -> None:
         self.asked.append(f"PUT {self.path}")
         assert self.headers["X-aws-ec2-metadata-token-ttl-seconds"]
-        if self.reached.wait(5):
-            self.answer(200, self.token)
+        self.reached.wait()
+        self.answer(200, self.token)
 
     def do_GET(self) -> None:
         self.asked.append("GET")
@@ -239,7 +242,8 @@ def test_amazons_notice_is_read_with_a_token_that_is_asked_for_when_it_is_needed
 def test_a_token_that_does_not_arrive_is_told_once_with_what_to_do(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(preemption_notice, "ANSWER_S", 0.2)
+    # Only the request that is never answered gets a short time limit.
+    monkeypatch.setattr(httpx.AsyncClient, "put", partialmethod(httpx.AsyncClient.put, timeout=0.05))
     with amazon() as (url, _):
         notice = PreemptionNotice(url=f"{url}/latest/meta-data/spot/instance-action")
         for _ in range(2):
@@ -345,7 +349,7 @@ async def test_a_notice_that_is_withdrawn_leaves_a_full_disk_full(tmp_path: Path
         file.write_text("soon")
         await eventually(lambda: any("soon" in reason for reason in told))
         file.unlink()
-        await eventually(lambda: told[-1] == "low disk")
+        await eventually(lambda: told[-1] and "soon" not in told[-1])
         assert "" not in told
 
 

@@ -75,7 +75,7 @@ def test_a_number_is_read_from_json(tmp_path: Path) -> None:
     assert count(path, "json:total_games") == 12
     assert count(path, "json:float") == 12
     for key in ("loss", "draws", "rate", "below", "absent"):
-        with pytest.raises(Uncountable, match="no whole number"):
+        with pytest.raises(Uncountable, match=repr(key)):
             count(path, f"json:{key}")
 
 
@@ -85,7 +85,7 @@ def test_a_number_is_found_at_any_depth_and_an_ambiguous_one_is_named(tmp_path: 
     assert count(path, "json:games") == 12
     assert count(path, "json:a.wins") == 3
     assert count(path, "json:b.x.wins") == 4
-    with pytest.raises(Uncountable, match=r"in several places; say which: summary\.a\.wins, b"):
+    with pytest.raises(Uncountable, match=r"summary\.a\.wins, b\.x\.wins"):
         count(path, "json:wins")
 
 
@@ -107,28 +107,28 @@ def _torn_zip(path: Path) -> None:
 
 def test_what_is_torn_or_something_else_is_named(tmp_path: Path) -> None:
     path = tmp_path / "f"
-    for content, how, words in (
-        (b"no database", "rows:games", "SQLite says"),
+    for content, how, value in (
+        (b"no database", "rows:games", "not a database"),
         (b"", "rows:games", "no such table"),
-        (b"no archive", "npz:a", "no NPZ file"),
-        (b"[1", "json:k", "no JSON"),
-        (b"[1]", "json:k", "no whole number"),
-        (b" " * (counting.MAX_JSON_BYTES + 1), "json:k", "larger than"),
-        (b"", "words", "no way to count"),
+        (b"no archive", "npz:a", "NPZ"),
+        (b"[1", "json:k", "JSON"),
+        (b"[1]", "json:k", "'k'"),
+        (b" " * (counting.MAX_JSON_BYTES + 1), "json:k", str(counting.MAX_JSON_BYTES)),
+        (b"", "words", "'words'"),
     ):
         path.write_bytes(content)
-        with pytest.raises(Uncountable, match=words):
+        with pytest.raises(Uncountable, match=value):
             count(path, how)
     _torn_zip(path)
-    with pytest.raises(Uncountable, match="torn"):
+    with pytest.raises(Uncountable, match=r"a\.npy"):
         count(path, "npz:a")
     with zipfile.ZipFile(path, "w") as archive:
         archive.writestr("a.npy", b"\x93NUMPY\x01\x00\x02\x00{}")
         archive.writestr("b.npy", b"other")
     for array in ("a", "b"):
-        with pytest.raises(Uncountable, match="without"):
+        with pytest.raises(Uncountable, match="NPZ"):
             count(path, f"npz:{array}")
-    with pytest.raises(Uncountable, match="no array 'c'"):
+    with pytest.raises(Uncountable, match="'c'"):
         count(path, "npz:c")
 
 
@@ -245,7 +245,8 @@ def test_progress_that_is_no_whole_number_is_named_with_its_line_and_the_words_a
     (job.path / "stdout.log").write_text(f"played {figure} of 100 games\n")
     assert job.progress(printed) == Progress({}, {"games": 100})
     words = (job.path / "stderr.log").read_text()
-    assert f"its games are '{figure}', which is no whole number, in the line 'played {figure} of 100 games'" in words
+    assert repr(figure) in words
+    assert f"played {figure} of 100 games" in words
     assert output_patterns.lines(regex.compile(says.progress), words) == [""]
 
 
@@ -300,21 +301,24 @@ async def test_its_progress_is_told_and_a_stop_keeps_its_part(tmp_path: Path) ->
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         work = one.cluster.work("w")
         assert 0 < work.counts["games"] < 10_000
-        assert work.reason == "stopped early (the test has seen enough), its part counts"
+        assert "the test has seen enough" in work.reason
 
 
 async def test_a_script_that_made_nothing_fails_although_it_exits_with_0(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         job = one.granted(program("print('500 games, all fine')", outputs=(GAMES,)), work_type="selfplay")
         await eventually(lambda: one.cluster.state.jobs[job.job].error_class == "no_output")
-        assert "left no file 'games_*.jsonl'" in one.cluster.state.jobs[job.job].error
+        assert "games_*.jsonl" in one.cluster.state.jobs[job.job].error
 
 
 async def test_an_adopted_script_goes_on_being_watched(tmp_path: Path) -> None:
     async with node(tmp_path, options=AgentOptions(progress_every_s=0.1)) as one:
-        job = one.granted(program(plays(60, 0.02), outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
+        gate = tmp_path / "gate"
+        script = plays(60, 0) + f"        while number == 30 and not os.path.exists({str(gate)!r}): time.sleep(0.01)\n"
+        job = one.granted(program(script, outputs=(GAMES,), progress=COUNTS), work_type="selfplay")
         await eventually(lambda: one.cluster.state.jobs[job.job].counts.get("games", 0) > 0)
         await one.crash()
         await one.again()
+        gate.touch()
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
         assert one.cluster.work("w").counts == {"games": 60}

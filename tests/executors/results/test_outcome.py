@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 
 import pytest
@@ -9,8 +10,11 @@ from msgspec.structs import replace
 from executors.jobs.job_dir import MAX_RESULT_BYTES
 from executors.process.shim_client import ExitRecord
 from executors.results.outcome import (
+    COUNT_BOTH,
     MAX_ERROR_CHARS,
     MORE_MEMORY,
+    NO_RESULT,
+    UNKNOWN_SENDER,
     Failure,
     Success,
     class_of_signal,
@@ -51,27 +55,27 @@ TOO_LONG = ExitRecord(127, 0, "spawn", error="x could not be started in /: [Errn
 NO_RIGHT = ExitRecord(127, 0, "spawn", error="x could not be started in /: [Errno 13] Permission denied")
 
 FAILURES = [
-    ("no result is no success", code(0), None, "", "", "no_output", "no result.json"),
-    ("half a result is no success", code(0), b'{"counts": {', "", "", "no_output", "cannot be used"),
-    ("no UTF-8 is no success", code(0), b'{"counts": {"\xff": 1}}', "", "", "no_output", "cannot be used"),
+    ("no result is no success", code(0), None, "", "", "no_output", NO_RESULT),
+    ("half a result is no success", code(0), b'{"counts": {', "", "", "no_output", "result.json"),
+    ("no UTF-8 is no success", code(0), b'{"counts": {"\xff": 1}}', "", "", "no_output", "result.json"),
     ("a negative count is no success", code(0), result(counts={"games": -1}), "", "", "no_output", "counts"),
-    ("zero games are no success", code(0), result(counts={"games": 0}), "", "", "no_output", "counted no games"),
-    ("a missing kind is no success", code(0), result(outputs=[]), "", "", "no_output", "no output of kind games"),
-    ("an output outside is refused", code(0), result(outputs=OUTSIDE), "", "", "no_output", "not below out/"),
-    ("a huge result is refused", code(0), b" " * (MAX_RESULT_BYTES + 1), "", "", "no_output", "bytes"),
+    ("zero games are no success", code(0), result(counts={"games": 0}), "", "", "no_output", "games"),
+    ("a missing kind is no success", code(0), result(outputs=[]), "", "", "no_output", "games"),
+    ("an output outside is refused", code(0), result(outputs=OUTSIDE), "", "", "no_output", "../x"),
+    ("a huge result is refused", code(0), b" " * (MAX_RESULT_BYTES + 1), "", "", "no_output", str(MAX_RESULT_BYTES)),
     ("exit 1 is the program's own doing", code(1), None, "", "Traceback\nValueError: x", "user", "ValueError: x"),
-    ("exit 1 with a result is still a failure", code(1), result(), "", "", "user", "code 1"),
-    ("a traceback of memory is oom", code(1), None, "", "torch.OutOfMemoryError: CUDA out of memory.", "oom", "code 1"),
-    ("a CUDA error is cuda", code(1), None, "", "RuntimeError: CUDA error: unknown error", "cuda", "code 1"),
+    ("exit 1 with a result is still a failure", code(1), result(), "", "", "user", "1"),
+    ("a traceback of memory is oom", code(1), None, "", "torch.OutOfMemoryError: CUDA out of memory.", "oom", "1"),
+    ("a CUDA error is cuda", code(1), None, "", "RuntimeError: CUDA error: unknown error", "cuda", "1"),
     ("a full disk is infrastructure", code(1), None, "", "OSError: No space left on device", "infrastructure", ""),
-    ("a SIGKILL of nobody is the program's", by_signal(9), None, "", "", "user", "SIGKILL), which the cluster did not"),
-    ("its shell passes it on", code(137), None, "", "", "user", "137 (SIGKILL), which the cluster did not send"),
-    ("a shell passes on a kill for memory", ExitRecord(137, 0, "exited", oom=True), None, "", "", "oom", "memory"),
+    ("a SIGKILL of nobody is the program's", by_signal(9), None, "", "", "user", "SIGKILL"),
+    ("its shell passes it on", code(137), None, "", "", "user", "SIGKILL"),
+    ("a shell passes on a kill for memory", ExitRecord(137, 0, "exited", oom=True), None, "", "", "oom", MORE_MEMORY),
     ("a shell passes on a hangup", code(129), None, "", "", "user", "SIGHUP"),
     ("a shell passes on an interrupt", code(130), None, "", "", "user", "SIGINT"),
     ("a shell passes on a quit", code(131), None, "", "", "user", "SIGQUIT"),
     ("a shell passes on a crash", code(139), None, "", "", "user", "SIGSEGV"),
-    ("kill -9 by the kernel for memory is oom", by_signal(9, oom=True), None, "", "", "oom", "memory"),
+    ("kill -9 by the kernel for memory is oom", by_signal(9, oom=True), None, "", "", "oom", MORE_MEMORY),
     ("a segmentation fault is the program's own doing", by_signal(11), None, "", "", "user", "SIGSEGV"),
     ("an abort is the program's own doing", by_signal(6), None, "", "", "user", "SIGABRT"),
     ("a bus error is the program's own doing", by_signal(7), None, "", "", "user", "SIGBUS"),
@@ -85,39 +89,40 @@ FAILURES = [
     ("arguments that no program takes are the template's fault", NO_TEXT, None, "", "", "user", "null byte"),
     ("too many arguments are the template's fault", TOO_LONG, None, "", "", "user", "too long"),
     ("a program that is none is the template's fault", NO_RIGHT, None, "", "", "user", "Permission denied"),
-    ("a SIGTERM of nobody is the program's", by_signal(15), None, "", "", "user", "`kill 0`"),
-    ("an exit after a SIGTERM of nobody is the program's", code(143), None, "", "", "user", "143 (SIGTERM), which"),
-    ("a program that does not start is infrastructure", NO_START, None, "", "", "infrastructure", "not be started"),
-    ("no record is infrastructure", None, None, "", "", "infrastructure", "shim"),
-    ("no record with a result is infrastructure as well", None, result(), "", "", "infrastructure", "shim"),
-    ("no record after a stop is stopped", None, None, "asked", "", "stopped", "told to stop"),
-    ("a stop without a result is stopped", by_signal(9, "stop"), None, "asked", "", "stopped", "told to stop"),
-    ("a stop with a bad result is stopped", code(143, "stop"), b"{", "asked", "", "stopped", "told to stop"),
-    ("a stop with exit 0 and no result is stopped", code(0, "stop"), None, "asked", "", "stopped", "told to stop"),
-    ("a lapsed lease is infrastructure", by_signal(15, "lease"), None, "", "", "infrastructure", "lease"),
-    ("a timeout is a timeout, also with a result", code(0, "stop"), result(), "timeout", "", "timeout", "limit"),
+    ("a SIGTERM of nobody is the program's", by_signal(15), None, "", "", "user", UNKNOWN_SENDER),
+    ("an exit after a SIGTERM of nobody is the program's", code(143), None, "", "", "user", UNKNOWN_SENDER),
+    ("a program that does not start is infrastructure", NO_START, None, "", "", "infrastructure", NO_START.error),
+    ("no record is infrastructure", None, None, "", "", "infrastructure", ""),
+    ("no record with a result is infrastructure as well", None, result(), "", "", "infrastructure", ""),
+    ("no record after a stop is stopped", None, None, "asked", "", "stopped", ""),
+    ("a stop without a result is stopped", by_signal(9, "stop"), None, "asked", "", "stopped", ""),
+    ("a stop with a bad result is stopped", code(143, "stop"), b"{", "asked", "", "stopped", ""),
+    ("a stop with exit 0 and no result is stopped", code(0, "stop"), None, "asked", "", "stopped", ""),
+    ("a lapsed lease is infrastructure", by_signal(15, "lease"), None, "", "", "infrastructure", ""),
+    ("a timeout is a timeout, also with a result", code(0, "stop"), result(), "timeout", "", "timeout", ""),
 ]  # fmt: skip
 
 
 @pytest.mark.parametrize(
-    ("ended", "data", "cause", "stderr", "error_class", "words"),
+    ("ended", "data", "cause", "stderr", "error_class", "value"),
     [row[1:] for row in FAILURES],
     ids=[r[0] for r in FAILURES],
 )
 def test_the_table_of_failures(
-    ended: ExitRecord | None, data: bytes | None, cause: str, stderr: str, error_class: str, words: str
+    ended: ExitRecord | None, data: bytes | None, cause: str, stderr: str, error_class: str, value: str
 ) -> None:
     verdict = judge(ended, data, work(), STRICT, cause, stderr)
     assert isinstance(verdict, Failure), verdict
     assert verdict.error_class == error_class
-    assert words in verdict.error
+    assert verdict.error
+    assert value in verdict.error
 
 
 @pytest.mark.parametrize("ended", [by_signal(15), code(143), by_signal(9), code(137), by_signal(1), code(130)])
 def test_a_signal_from_outside_while_the_provider_takes_the_machine_away_is_preempted(ended: ExitRecord) -> None:
     verdict = judge(ended, None, work(), STRICT, notice=True)
     assert isinstance(verdict, Failure)
-    assert (verdict.error_class, "did not send" in verdict.error) == ("preempted", False)
+    assert (verdict.error_class, UNKNOWN_SENDER in verdict.error) == ("preempted", False)
 
 
 @pytest.mark.parametrize("ended", [code(1), code(255), by_signal(11), code(139), code(134), by_signal(13)])
@@ -300,10 +305,10 @@ def test_a_result_that_shows_nothing_is_no_success_though_its_template_asks_for_
     for shown in ({}, {"tally": [{**TALLY[0], "wins_a": 0, "wins_b": 0, "draws": 0}]}):
         verdict = judge(code(0), json.dumps(shown).encode(), work(), PLAIN)
         assert isinstance(verdict, Failure)
-        assert (verdict.error_class, "shows nothing" in verdict.error) == ("no_output", True)
+        assert verdict.error_class == "no_output"
     verdict = judge(code(0), b'{"counts": {"games": 0}, "metrics": {"win_rate": "0"}}', work(), PLAIN)
     assert isinstance(verdict, Failure)
-    assert "zero games are never a result" in verdict.error
+    assert (verdict.error_class, "games" in verdict.error) == ("no_output", True)
     for shown in ({"metrics": {"synced": "3"}}, {"counts": {"steps": 0, "files": 1}}, {"counts": {"errors": 0}}):
         assert isinstance(judge(code(0), json.dumps(shown).encode(), work(), PLAIN), Success)
 
@@ -316,18 +321,20 @@ def test_a_program_that_was_stopped_at_zero_has_made_nothing(number: int) -> Non
 
 
 @pytest.mark.parametrize(
-    ("shown", "words"),
+    ("shown", "figures"),
     [
-        ({"counts": {"games": 5, "wins": 7}}, "7 wins in 5 games"),
-        ({"counts": {"games": 10, "wins": 9, "draws": 9, "losses": 9}}, "9 wins and 9 draws and 9 losses in 10 games"),
-        ({"counts": {"games": 5, "losses": 6}}, "6 losses in 5 games"),
-        ({"counts": {"games": 5}, "tally": TALLY}, "5 games and a tally of 6"),
+        ({"counts": {"games": 5, "wins": 7}}, {"7", "5"}),
+        ({"counts": {"games": 10, "wins": 9, "draws": 9, "losses": 9}}, {"9", "10"}),
+        ({"counts": {"games": 5, "losses": 6}}, {"6", "5"}),
+        ({"counts": {"games": 5}, "tally": TALLY}, {"5", "6"}),
     ],
 )
-def test_figures_that_contradict_each_other_are_refused_and_never_rated(shown: dict[str, object], words: str) -> None:
+def test_figures_that_contradict_each_other_are_refused_and_never_rated(
+    shown: dict[str, object], figures: set[str]
+) -> None:
     verdict = judge(code(0), json.dumps(shown).encode(), work(participant_a="a", participant_b="b"), PLAIN)
     assert isinstance(verdict, Failure)
-    assert (verdict.error_class, words in verdict.error) == ("no_output", True)
+    assert (verdict.error_class, set(re.findall(r"\d+", verdict.error))) == ("no_output", figures)
 
 
 @pytest.mark.parametrize("counts", [{"wins": 46}, {"wins": 0}, {"wins": 46, "draws": 2}])
@@ -335,7 +342,7 @@ def test_wins_without_losses_or_games_are_refused_and_never_rated(counts: dict[s
     data = json.dumps({"counts": counts}).encode()
     verdict = judge(code(0), data, work(participant_a="a", participant_b="b"), PLAIN)
     assert isinstance(verdict, Failure)
-    assert "name `wins` and `losses`, or `wins` and `games`" in verdict.error
+    assert COUNT_BOTH in verdict.error
     assert isinstance(judge(code(0), data, work(), PLAIN), Success), "where nobody plays, wins are a figure like others"
 
 

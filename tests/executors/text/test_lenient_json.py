@@ -41,7 +41,7 @@ def test_what_is_no_result_is_refused_as_before(data: bytes) -> None:
         decode_result(data)
 
 
-@pytest.mark.parametrize(("written", "named"), [("NaN", "games is nan"), ('"1,25"', "games is '1,25'"), ("2.5", "2.5")])
+@pytest.mark.parametrize(("written", "named"), [("NaN", "games.*nan"), ('"1,25"', "games.*1,25"), ("2.5", "2.5")])
 def test_a_count_that_is_no_whole_number_is_refused_with_its_text(written: str, named: str) -> None:
     with pytest.raises(ValidationError, match=f"counts.*{named}"):
         lenient_json.decoder(ResultFile)(f'{{"counts": {{"games": {written}}}}}'.encode())

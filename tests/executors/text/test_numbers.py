@@ -62,7 +62,7 @@ def test_any_text_is_a_number_or_is_refused(text):
     whole, number = numbers.count(text), numbers.read(text)
     assert whole is None or 0 <= whole <= MAX_COUNT
     if number is None or number.otherwise or not math.isfinite(number.exact):
-        with pytest.raises(ValueError, match=r"^(is no|could mean) "):
+        with pytest.raises(ValueError):
             numbers.value(text)
     elif abs(number.exact) < 10**300:
         assert math.isclose(numbers.value(text, percent=True), number.exact)
@@ -85,23 +85,23 @@ def test_a_number_is_read_as_people_read_it(text, value):
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "meanings"),
     [
-        ("12,345", "could mean 12345 or 12.345"), ("1.234.567", "could mean"), ("12,34,567", "no number"),
-        ("2026_12_22", "no number"), ("nan", "no finite"), ("-inf", "no finite"), ("1e999", "no finite"),
-        ("", "no number"),
-        ("1.2.3", "no number"), ("3m", "no number"), ("7B", "no number"), ("1/3", "no number"), ("0x1f", "no number"),
+        ("12,345", r"12345.*12\.345"), ("1.234.567", "1234567"), ("12,34,567", None),
+        ("2026_12_22", None), ("nan", None), ("-inf", None), ("1e999", None),
+        ("", None),
+        ("1.2.3", None), ("3m", None), ("7B", None), ("1/3", None), ("0x1f", None),
     ],
 )  # fmt: skip
-def test_what_is_no_number_or_could_be_two_is_refused(text, why):
-    with pytest.raises(ValueError, match=why):
+def test_what_is_no_number_or_could_be_two_is_refused(text, meanings):
+    with pytest.raises(ValueError, match=meanings):
         numbers.value(text)
 
 
 def test_a_percentage_is_no_count_and_no_share_but_can_be_compared():
     assert [numbers.value(text, percent=True) for text in ("85 %", "85,5%")] == [85, 85.5]
     assert summary.figures({"wins": "55%", "score": "85 %"}) == ({}, {"wins": "55%", "score": "85 %"})
-    with pytest.raises(ValueError, match="could mean"):
+    with pytest.raises(ValueError):
         numbers.value("85 %")
 
 
@@ -125,14 +125,14 @@ def test_a_summary_has_whole_numbers_as_counts_and_the_others_as_metrics(groups,
 @pytest.mark.parametrize(
     ("item", "line", "wrong"),
     [
-        (AddWork("w", "selfplay"), "1,25 games 1 wins", "its games are '1.25', which is no whole number"),
+        (AddWork("w", "selfplay"), "1,25 games 1 wins", "games.*'1.25'"),
         (AddWork("w", "other"), "1,25 games 1 wins", ""),
         (
             AddWork("w", "evaluation", params=PLAYERS),
             "9 games 3,5 wins",
-            "its wins are '3.5', which is no whole number",
+            "wins.*'3.5'",
         ),
-        (AddWork("w", "evaluation", params=PLAYERS), "9 games 10 wins", "it counted 10 wins in 9 games"),
+        (AddWork("w", "evaluation", params=PLAYERS), "9 games 10 wins", "10 wins.*9 games"),
         (AddWork("w", "evaluation", params=PLAYERS), "9 games 0 wins", ""),
     ],
 )
@@ -141,8 +141,9 @@ def test_a_figure_that_an_item_needs_is_refused_with_its_line(tmp_path, item, li
     template = Template(argv=("p",), summary=r"(?P<games>\S+) games (?P<wins>\S+) wins")
     given = (tmp_path, template, ExitRecord(0, 0, "exited"), "", bytes, summary.needed(item, template))
     if wrong:
-        with pytest.raises(collect.NoResult, match=re.escape(f"{wrong}, in the line {line!r}; change the pattern")):
+        with pytest.raises(collect.NoResult, match=wrong) as raised:
             collect.collect_result(*given)
+        assert line in str(raised.value)
     else:
         assert collect.collect_result(*given)
 

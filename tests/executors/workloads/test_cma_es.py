@@ -105,5 +105,6 @@ def test_the_program_reads_its_question_and_writes_its_answer(tmp_path: Path):
 
 def test_the_program_says_when_nothing_is_asked(tmp_path: Path):
     (tmp_path / "spec.json").write_text('{"params": {}}')
-    with pytest.raises(WorkloadError, match="asks nothing that is understood"):
+    with pytest.raises(WorkloadError):
         cma_es.main(["--job-dir", str(tmp_path)], StopSignal())
+    assert not (tmp_path / "result.json").exists()

@@ -3,8 +3,10 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -72,22 +74,22 @@ def test_a_program_that_imports_the_contract_keeps_its_threads(
 def test_a_job_folder_that_is_a_file_is_named(tmp_path: Path) -> None:
     place = tmp_path / "file"
     place.write_text("")
-    with pytest.raises(WorkloadError, match=f"job folder {place} cannot be written"):
+    with pytest.raises(WorkloadError, match=str(place)):
         Job.open(place)
 
 
 @pytest.mark.parametrize(
-    ("convert", "text", "sentence"),
+    ("convert", "refused", "accepted"),
     [
-        (whole(1), "0", "0 is not between 1 and"),
-        (whole(1), "x", "'x' is not a whole number"),
-        (whole(0, 3), "4", "4 is not between 0 and 3"),
-        (real(0, 1), "nan", "nan is not between 0 and 1"),
-        (real(0, 1), "1.5", "1.5 is not between 0 and 1"),
-        (real(0, 1), "?", "'?' is not a number"),
+        (whole(1), "0", "1"),
+        (whole(1), "1.5", "2"),
+        (whole(0, 3), "4", "3"),
+        (real(0, 1), "nan", "0"),
+        (real(0, 1), "1.5", "1"),
+        (real(0, 1), "?", "0.5"),
     ],
 )
-def test_a_number_out_of_range_is_refused(convert: object, text: str, sentence: str) -> None:
-    assert callable(convert)
-    with pytest.raises(argparse.ArgumentTypeError, match=sentence.replace("?", r"\?")):
-        convert(text)
+def test_a_number_out_of_range_is_refused(convert: Callable[[str], float], refused: str, accepted: str) -> None:
+    assert convert(accepted) == float(accepted)
+    with pytest.raises(argparse.ArgumentTypeError, match=re.escape(refused)):
+        convert(refused)

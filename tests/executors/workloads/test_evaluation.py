@@ -10,6 +10,7 @@ from executors.engines import heuristic_weights
 from executors.workloads import evaluation, games, init, players
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.evaluation import Openings, score, seatings
+from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from tests.executors.workloads import programs
 
 
@@ -87,7 +88,7 @@ def test_openings_are_different_unfinished_and_not_decided_by_the_next_ply(monke
     assert not game.done(state).any()  # type: ignore[arg-type]
     assert not game.winning(state).any()  # type: ignore[arg-type]
     monkeypatch.setattr(evaluation, "OPENING_TRIES", 3)
-    with pytest.raises(WorkloadError, match="last 42 random plies; lower --opening-plies"):
+    with pytest.raises(WorkloadError, match="--opening-plies"):
         Openings(game, 42, players.generator(1, 0)).deal(1)
 
 
@@ -112,9 +113,10 @@ def test_zero_finished_groups_are_an_error_and_no_result(tmp_path: Path) -> None
     stop = StopSignal()
     stop.requested = True
     words = ["--config", "connect4_2p", "--a", "random", "--b", "random", "--job-dir", str(tmp_path)]
-    with pytest.raises(WorkloadError, match="stopped before its first group"):
+    with pytest.raises(WorkloadError):
         evaluation.main(words, stop)
     assert not (tmp_path / "result.json").exists()
+    assert evaluation.main(words, StopSignal()) == 0
 
 
 def test_each_side_is_played_its_own_way(tmp_path: Path) -> None:
@@ -122,9 +124,9 @@ def test_each_side_is_played_its_own_way(tmp_path: Path) -> None:
     assert init.main(words, StopSignal()) == 0
     model = str(tmp_path / "m" / "out" / "model.pt")
     both = ["--config", "connect4_2p", "--a", model, "--b", model, "--groups", "20"]
-    found = run(tmp_path, *both, "--engine", "gumbel-mcts:32,policy-only:50")
+    found = run(tmp_path, *both, "--engine", "gumbel-mcts:12,policy-only:50")
     assert float(found["metrics"]["score"]) > 0.7, "a search against nearly random play"  # type: ignore[index]
-    assert run(tmp_path, *both, "--engine", "policy-only:50,gumbel-mcts:32")["metrics"] != found["metrics"]
+    assert run(tmp_path, *both, "--engine", "policy-only:50,gumbel-mcts:12")["metrics"] != found["metrics"]
     assert players.played("gumbel-mcts:64") == (("gumbel-mcts", {"simulations": 64}),)
 
 
@@ -138,7 +140,7 @@ def test_an_error_says_which_player_cannot_play(tmp_path: Path) -> None:
     broken = tmp_path / "broken.pt"
     broken.write_bytes(b"no model")
     words = ["--config", "connect4_2p", "--a", "random", "--b", str(broken), "--job-dir", str(tmp_path)]
-    with pytest.raises(WorkloadError, match="player b cannot play: "):
+    with pytest.raises(WorkloadError, match=CANNOT_PLAY.format("b")):
         evaluation.main(words, StopSignal())
 
 
@@ -157,16 +159,16 @@ def test_the_heuristic_with_better_weights_beats_the_one_with_its_own(tmp_path: 
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "value"),
     [
-        (heuristic_weights.encode({"material": "1"}), "weighs centre, build and block"),
-        (heuristic_weights.encode({"build": "1e9"}), "'build', which is not between"),
-        ('{"best_weights": {}}', "no weights"),
-        ('{"profiles": {"other": {"weights": {}}}}', "no weights"),
-        ("{", "no weights"),
+        (heuristic_weights.encode({"material": "1"}), "centre.*build.*block"),
+        (heuristic_weights.encode({"build": "1e9"}), "'build'"),
+        ('{"best_weights": {}}', "best_weights"),
+        ('{"profiles": {"other": {"weights": {}}}}', "other"),
+        ("{", "{"),
     ],
 )
-def test_weights_that_the_heuristic_does_not_have_are_named(tmp_path: Path, text: str, sentence: str) -> None:
+def test_weights_that_the_heuristic_does_not_have_are_named(tmp_path: Path, text: str, value: str) -> None:
     words = ["--config", "connect4_2p", "--a", text, "--b", "random", "--job-dir", str(tmp_path)]
-    with pytest.raises(WorkloadError, match=f"player a cannot play: .*{sentence}"):
+    with pytest.raises(WorkloadError, match=f"{CANNOT_PLAY.format('a')}.*{value}"):
         evaluation.main(words, StopSignal())

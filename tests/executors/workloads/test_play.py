@@ -8,7 +8,6 @@ import pytest
 
 from executors.agent.interactive.engine_process import GameProgram
 from executors.agent.interactive.play import BUILT_IN
-from executors.engines import positions
 from executors.engines.protocol import BadMove, NoTurn
 from executors.workloads import init
 from executors.workloads.contract import StopSignal
@@ -34,14 +33,14 @@ def test_two_models_answer_a_person_until_somebody_has_won(tmp_path: Path, net: 
         assert sum(now.value) == pytest.approx(1, abs=0.03)
         assert sum(share for *_, share in now.policy) == pytest.approx(1, abs=0.1)
         moves = [turn.choice for turn in others]
-        for wrong, why in (("10", "1 to 9"), ("x", "no column"), ("\u00b2", "no column")):
-            with pytest.raises(BadMove, match=why):
+        for wrong in ("10", "x", "\u00b2"):
+            with pytest.raises(BadMove, match=repr(wrong)):
                 program.play([*moves, wrong], 3)
-        with pytest.raises(BadMove, match="full"):
+        with pytest.raises(BadMove, match=r"\b1\b"):
             program.play(["1"] * 6, 1)
         end = program.play(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5"], 3)[-1]
-        assert positions.result(end) == "player 1 won"
-        with pytest.raises(BadMove, match="over"):
+        assert end.value == (1, 0, 0)
+        with pytest.raises(BadMove, match="'3'"):
             program.play(["5", "1", "2", "5", "1", "2", "5", "1", "2", "5", "3"], 3)
     finally:
         program.close()
@@ -51,6 +50,6 @@ def test_two_models_answer_a_person_until_somebody_has_won(tmp_path: Path, net: 
 def test_a_model_of_another_engine_says_how_it_can_be_played(tmp_path: Path) -> None:
     for config in ("hex8_3p", "othello"):
         program = start(tmp_path, config, Path(__file__))
-        with pytest.raises(NoTurn, match=r"\[play\] in ringrift.toml"):
+        with pytest.raises(NoTurn, match=r"\[play\]"):
             program.play([], 1)
         program.wait()

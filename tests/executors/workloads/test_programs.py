@@ -1,5 +1,8 @@
 from __future__ import annotations
 
+import errno
+import os
+import re
 from pathlib import Path
 
 import pytest
@@ -17,27 +20,27 @@ MAINS = {
 
 
 @pytest.mark.parametrize(
-    ("workload", "words", "sentence"),
+    ("workload", "words", "values"),
     [
-        ("init", "", "the following arguments are required: --config"),
-        ("selfplay", "--config connect4_2p --games 0", "argument --games: 0 is not between 1 and 1000000"),
-        ("selfplay", "--config connect4_2p --engine guess", "argument --engine: invalid choice: 'guess'"),
-        ("selfplay", "--config connect4_2p --game 5", "unrecognized arguments: --game 5"),
-        ("training", "--config connect4_2p", "0 data files are given"),
-        ("training", "--config connect4_2p --steps 1 --epochs 1", "not allowed with argument"),
-        ("evaluation", "--config connect4_2p --a random", "the following arguments are required: --b"),
-        ("evaluation", "--config connect4_2p --a x --b x --temperature nan", "nan is not between"),
+        ("init", "", "--config"),
+        ("selfplay", "--config connect4_2p --games 0", "--games.*1000000"),
+        ("selfplay", "--config connect4_2p --engine guess", "--engine.*guess"),
+        ("selfplay", "--config connect4_2p --game 5", "--game 5"),
+        ("training", "--config connect4_2p", str(training.MAX_SHARDS)),
+        ("training", "--config connect4_2p --steps 1 --epochs 1", "--epochs.*--steps"),
+        ("evaluation", "--config connect4_2p --a random", "--b"),
+        ("evaluation", "--config connect4_2p --a x --b x --temperature nan", "--temperature.*nan"),
     ],
 )
 def test_a_bad_argument_is_one_sentence_and_exit_2(
-    workload: str, words: str, sentence: str, capsys: pytest.CaptureFixture[str]
+    workload: str, words: str, values: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit) as ending:
         MAINS[workload](words.split(), StopSignal())
     errors = capsys.readouterr().err
     assert ending.value.code == 2
     assert errors.startswith(f"python -m executors.workloads.{workload}: ")
-    assert sentence in errors
+    assert re.search(values, errors)
     assert errors.count("\n") == 1
 
 
@@ -54,7 +57,7 @@ def test_a_missing_file_is_named_before_anything_is_written(
     workload: str, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    with pytest.raises(WorkloadError, match=r"gone\.\w+ cannot be read: No such file or directory\."):
+    with pytest.raises(WorkloadError, match=rf"gone\.\w+.*{os.strerror(errno.ENOENT)}"):
         MAINS[workload](words.split(), StopSignal())
     assert not list(tmp_path.iterdir())
 
@@ -63,13 +66,13 @@ def test_as_a_program_an_error_is_one_sentence_on_stderr_and_exit_1(tmp_path: Pa
     process = programs.start(tmp_path, "evaluation", "--config", "chess_2p", "--a", "random", "--b", "random")
     code, errors = programs.finish(process)
     assert code == 1
-    assert errors.startswith("There is no config 'chess_2p'; the known ones are connect4_2p, ")
+    assert re.search("chess_2p.*connect4_2p", errors)
     assert errors.count("\n") == 1
     assert not (tmp_path / "result.json").exists()
 
 
 def test_an_engine_without_its_network_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(WorkloadError, match=r"model .*heuristics cannot be read"):
+    with pytest.raises(WorkloadError, match=f"heuristics.*{os.strerror(errno.ENOENT)}"):
         evaluation.main(
             ["--config", "connect4_2p", "--a", "heuristics", "--b", "random", "--job-dir", str(tmp_path)],
             StopSignal(),

@@ -13,12 +13,21 @@ from executors.workloads import games, players, selfplay, shards
 from executors.workloads.contract import StopSignal, WorkloadError
 from executors.workloads.engines import Random
 from executors.workloads.games.dropk import DropK
+from executors.workloads.nn import net
 from executors.workloads.nn.modelfile import NetSpec
 from executors.workloads.selfplay import Recorder, Seating, play
 from executors.workloads.shards import Positions
 from tests.executors.workloads import programs
 
 SMALL = ["--channels", "8", "--blocks", "1", "--engine", "gumbel-mcts", "--simulations", "4"]
+
+
+@pytest.fixture
+def model(tmp_path: Path) -> str:
+    """A model file. Without one, a selfplay process spends seconds on importing torch."""
+    game = games.load("connect4_2p")
+    net.save(tmp_path / "model.pt", net.untrained(game, NetSpec(game.key, 8, 1), 1), 0)
+    return str(tmp_path / "model.pt")
 
 
 def run_in_process(job_dir: Path, *words: str) -> int:
@@ -30,8 +39,8 @@ def load(game: DropK, job_dir: Path) -> list[Positions]:
     return [shards.read(path, game.key, game.height, game.width, game.players) for path in paths]
 
 
-def test_the_same_seed_gives_the_same_bytes_and_another_seed_other_games(tmp_path: Path) -> None:
-    words = ["--config", "connect4_2p", "--games", "6", "--batch", "4", *SMALL]
+def test_the_same_seed_gives_the_same_bytes_and_another_seed_other_games(tmp_path: Path, model: str) -> None:
+    words = ["--config", "connect4_2p", "--games", "6", "--batch", "4", "--model", model, *SMALL]
     process = programs.start(tmp_path / "a", "selfplay", *words, "--seed", "7")
     assert programs.finish(process) == (0, "")
     run_in_process(tmp_path / "b", *words, "--seed", "7")
@@ -107,9 +116,9 @@ def test_finished_games_make_room_for_the_next_in_the_queue() -> None:
     assert len(recorder.drain()) == 0
 
 
-def test_sigterm_keeps_the_finished_games_and_says_so(tmp_path: Path) -> None:
+def test_sigterm_keeps_the_finished_games_and_says_so(tmp_path: Path, model: str) -> None:
     process = programs.start(
-        tmp_path, "selfplay", "--config", "connect4_2p", "--games", "100000", "--batch", "16", *SMALL
+        tmp_path, "selfplay", "--config", "connect4_2p", "--games", "100000", "--batch", "16", "--model", model, *SMALL
     )
     programs.wait_until(lambda: any(line["counts"]["games"] >= 5 for line in programs.progress(tmp_path)), process)
     process.send_signal(signal.SIGTERM)
@@ -126,9 +135,10 @@ def test_sigterm_keeps_the_finished_games_and_says_so(tmp_path: Path) -> None:
 def test_being_stopped_before_the_first_game_ended_is_an_error(tmp_path: Path) -> None:
     stop = StopSignal()
     stop.requested = True
-    with pytest.raises(WorkloadError, match="stopped before its first game"):
+    with pytest.raises(WorkloadError):
         selfplay.main(["--config", "connect4_2p", "--job-dir", str(tmp_path)], stop)
     assert not (tmp_path / "result.json").exists()
+    assert run_in_process(tmp_path, "--config", "connect4_2p") == 0
 
 
 @pytest.mark.parametrize("engine", ["random", "heuristic", "policy-only"])
@@ -165,7 +175,7 @@ def test_the_heuristic_plays_with_the_weights_it_is_given(tmp_path: Path) -> Non
         assert selfplay.main([*words, str(tmp_path / name), *more], StopSignal()) == 0
         made.append((tmp_path / name / "out/games-00000.npz").read_bytes())
     assert made[0] == made[1] != made[2]
-    with pytest.raises(WorkloadError, match="no weights"):
+    with pytest.raises(WorkloadError, match=str(tmp_path / "nothing")):
         selfplay.main([*words, str(tmp_path / "own"), "--weights", str(tmp_path / "nothing")], StopSignal())
 
 

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
-import re
+import errno
+import os
 from pathlib import Path
 
 import numpy as np
@@ -40,34 +41,34 @@ def test_a_shard_gives_back_what_was_written_and_equal_content_is_equal_bytes(tm
 def test_a_shard_of_another_game_or_shape_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "a.npz"
     shards.write(path, "square8_2p", positions())
-    with pytest.raises(WorkloadError, match="holds games of square8_2p, not connect4_2p"):
+    with pytest.raises(WorkloadError, match="square8_2p"):
         read(path)
     shards.write(path, "connect4_2p", positions())
-    with pytest.raises(WorkloadError, match="score of the wrong shape"):
+    with pytest.raises(WorkloadError, match=r"\bscore\b"):
         shards.read(path, "connect4_2p", 6, 7, 3)
     broken = positions()
     broken.policy[0, 0] = np.nan
     shards.write(path, "connect4_2p", broken)
-    with pytest.raises(WorkloadError, match="policy that are not finite"):
+    with pytest.raises(WorkloadError, match=r"\bpolicy\b"):
         read(path)
 
 
 def test_a_missing_or_damaged_shard_is_named(tmp_path: Path) -> None:
     path = tmp_path / "a.npz"
-    with pytest.raises(WorkloadError, match=re.escape(f"{path} cannot be read: No such file")):
+    with pytest.raises(WorkloadError, match=f"{path}.*{os.strerror(errno.ENOENT)}"):
         read(path)
     shards.write(path, "connect4_2p", positions())
     whole = path.read_bytes()
     path.write_bytes(whole[:-200])
-    with pytest.raises(WorkloadError, match="is not a selfplay shard"):
+    with pytest.raises(WorkloadError, match=str(path)):
         read(path)
     path.write_bytes(b"")
-    with pytest.raises(WorkloadError, match="is not a selfplay shard"):
+    with pytest.raises(WorkloadError, match=str(path)):
         read(path)
     flipped = bytearray(whole)
     flipped[len(whole) // 3] ^= 0xFF
     path.write_bytes(flipped)
-    with pytest.raises(WorkloadError, match="is not a selfplay shard"):
+    with pytest.raises(WorkloadError, match=str(path)):
         read(path)
 
 

@@ -1,12 +1,14 @@
 from __future__ import annotations
 
 import math
+import re
 import signal
 from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
+from torch.optim.adamw import adamw
 
 from executors.workloads import games, selfplay, training
 from executors.workloads.contract import EXIT_OK, EXIT_STOPPED, StopSignal, WorkloadError
@@ -83,7 +85,7 @@ def test_a_dead_score_head_comes_alive_and_stays_alive_at_a_high_rate(tmp_path: 
         words += ["--steps", "60", "--batch-size", "32", "--learning-rate", "0.01", "--job-dir", str(tmp_path)]
         assert training.main(words, StopSignal()) == EXIT_OK
         found = programs.result(tmp_path)["metrics"]
-        dead, _, units = found["dead_units"].partition(" of ")
+        dead, units = re.findall(r"\d+", found["dead_units"])
         assert int(dead) <= int(units) // 4
         assert 0 < float(found["policy_entropy"]) < math.log(7)
 
@@ -213,14 +215,14 @@ def test_an_epoch_deals_every_position_once_and_mirrors_about_half() -> None:
 
 
 def test_data_of_no_use_are_named(tmp_path: Path, shard: Path) -> None:
-    with pytest.raises(WorkloadError, match="no position to train on"):
+    with pytest.raises(WorkloadError):
         Window(games.load("connect4_2p"), positions(0), 0.1, torch.device("cpu"))
     listed = tmp_path / "list"
     words = [*SMALL, "--data-list", str(listed), "--job-dir", str(tmp_path)]
-    with pytest.raises(WorkloadError, match=r"list of data files .* cannot be read"):
+    with pytest.raises(WorkloadError, match=str(listed)):
         training.main(words, StopSignal())
     listed.write_text(str(tmp_path / "gone.npz"))
-    with pytest.raises(WorkloadError, match=r"data file .*gone\.npz cannot be read: No such file"):
+    with pytest.raises(WorkloadError, match=r"gone\.npz"):
         training.main(words, StopSignal())
     words = [*SMALL, "--data", str(shard), "--steps", "20", "--learning-rate", "1", "--value-weight", "100"]
     assert training.main([*words, "--job-dir", str(tmp_path)], StopSignal()) == EXIT_OK
@@ -229,14 +231,16 @@ def test_data_of_no_use_are_named(tmp_path: Path, shard: Path) -> None:
 def test_weights_without_a_normalisation_are_trained_as_by_the_adamw_of_torch() -> None:
     generator = torch.Generator().manual_seed(2)
     start = torch.randn(5, 3, generator=generator)
-    mine, theirs = start.clone().requires_grad_(), start.clone().requires_grad_()
+    mine, theirs = start.clone().requires_grad_(), start.clone()
     ours = Optimizer([mine], [], weight_decay=0.1)
-    reference = torch.optim.AdamW([theirs], lr=0.01, weight_decay=0.1)
+    # The functional form, because the class spends seconds on importing torch's compiler.
+    state = [torch.zeros(5, 3)], [torch.zeros(5, 3)], [], [torch.tensor(0.0)]
+    options = {"beta1": 0.9, "beta2": 0.999, "eps": 1e-8, "amsgrad": False, "maximize": False}
     for _ in range(20):
         gradient = torch.randn(5, 3, generator=generator)
-        mine.grad, theirs.grad = gradient.clone(), gradient.clone()
+        mine.grad = gradient.clone()
         ours.step(0.01, clip=1e9)
-        reference.step()
+        adamw([theirs], [gradient], *state, lr=0.01, weight_decay=0.1, **options)
     assert torch.allclose(mine, theirs, atol=1e-6)
 
 

@@ -24,7 +24,7 @@ from executors.machine.gpu.health import (
     round_to_step,
 )
 from executors.machine.gpu.nvml import GpuReading, NvmlScanner
-from executors.machine.gpu.xids import CATALOG, DrainSpan, _numbers
+from executors.machine.gpu.xids import CATALOG, DrainSpan, _numbers, advice
 from executors.machine.host import metal
 from statemachine.commands.jobs import CompleteJob
 from statemachine.commands.peers import JoinPeer, RecordHeartbeats
@@ -41,7 +41,7 @@ def test_an_xid_is_a_doubt_at_once_until_the_cluster_knows() -> None:
     suspects = SuspectGpus()
     suspects.event("GPU-0", 79)
     assert suspects.doubts["GPU-0"].reason.startswith("xid 79: ")
-    assert "restart the machine" in suspects.doubts["GPU-0"].reason
+    assert advice(79).text in suspects.doubts["GPU-0"].reason
     suspects.drained("GPU-0")
     suspects.drained("GPU-0")
     assert suspects.doubts == {}

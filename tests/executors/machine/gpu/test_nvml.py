@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -12,7 +13,7 @@ import pynvml
 import pytest
 
 from executors.machine import host
-from executors.machine.gpu.nvml import HUNG, GpuReading, NvmlScanner, Scan, TimeLimitedScanner
+from executors.machine.gpu.nvml import HUNG, RECOVERIES, SLOWDOWNS, GpuReading, NvmlScanner, Scan, TimeLimitedScanner
 from statemachine.commands import decode_command, encode_command
 from statemachine.commands.peers import JoinPeer
 from statemachine.types import Gpu, PeerFacts
@@ -31,6 +32,11 @@ def gpus() -> Iterator[NvmlScanner]:
 
 def faults(scan: Scan) -> dict[str, str]:
     return {gpu.uuid: gpu.fault for gpu in scan.gpus}
+
+
+def fault_kinds(scan: Scan) -> dict[str, str]:
+    """Return the category with which each device's fault begins."""
+    return {gpu.uuid: gpu.fault.partition(":")[0] for gpu in scan.gpus}
 
 
 def test_the_binding_finds_the_library_by_its_own_name(library: Path, tmp_path: Path) -> None:
@@ -68,38 +74,38 @@ def test_a_reading_has_load_heat_power_errors_slow_clocks_and_programs(driver: D
     )
     readings = gpus.scan().readings or {}
     programs = ((11, 5 * GIB), (12, None), (13, 2 * GIB))
-    slow = "hardware slowdown, thermal slowdown"
+    slow = f"{SLOWDOWNS[0x8]}, {SLOWDOWNS[0x40]}"
     assert readings["GPU-0"] == GpuReading(9 * GIB, 80 * GIB, 93, 71, 640.0, 0, slow, programs)
     assert readings["GPU-1"] == GpuReading(1 * GIB, 80 * GIB, None, 55, None, None, "", ())
 
 
 FAULTS = [
     ("ecc=3", ""),  # contained, or long ago: the recovery action says when it matters
-    ("recovery=1", "asks for a reset of the device"),
-    ("recovery=2", "asks for a reboot"),
-    ("recovery=99", "recovery action 99"),
-    ("margin=-8", "shutdown limit"),
+    ("recovery=1", f"recovery: .*{RECOVERIES[1]}"),
+    ("recovery=2", f"recovery: .*{RECOVERIES[2]}"),
+    ("recovery=99", "recovery: .*99"),
+    ("margin=-8", "temperature: "),
     ("margin=-7", ""),
-    ("heat=101", "shutdown limit of 100 C"),
-    ("remap=1", "needs service"),
+    ("heat=101", "temperature: .*100"),
+    ("remap=1", "row remapping: "),
     ("pending=1", ""),  # new jobs run on it as ever; the row is remapped with the next reset
-    ("pages=1", "retired pages"),
-    ("lost=1", "lost"),
+    ("pages=1", "pages: "),
+    ("lost=1", "lost: "),
     ("heat=99 throttle=4", ""),
     ("plain=1", ""),
     ("untold=3", ""),
-    ("mig=1", "no instance"),
+    ("mig=1", "mig: "),
 ]
 
 
-@pytest.mark.parametrize(("state", "word"), FAULTS)
+@pytest.mark.parametrize(("state", "fault"), FAULTS)
 def test_a_bad_device_is_reported_with_its_reason_and_its_neighbours_are_offered(
-    driver: Driver, gpus: NvmlScanner, state: str, word: str
+    driver: Driver, gpus: NvmlScanner, state: str, fault: str
 ) -> None:
     driver.plays("device uuid=GPU-0", f"device uuid=GPU-1 {state}", "device uuid=GPU-2")
     first, bad, last = (gpu.fault for gpu in gpus.scan().gpus)
     assert (first, last) == ("", "")
-    assert (word in bad) if word else bad == ""
+    assert re.match(fault, bad) if fault else bad == ""
 
 
 def test_a_device_that_falls_off_the_bus_is_still_named_and_comes_back_after_its_reset(
@@ -110,24 +116,24 @@ def test_a_device_that_falls_off_the_bus_is_still_named_and_comes_back_after_its
     gpus.scan()
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1 lost=1")
     scan = gpus.scan()
-    assert faults(scan) == {"GPU-0": "", "GPU-1": "lost: GPU is lost"}
+    assert fault_kinds(scan) == {"GPU-0": "", "GPU-1": "lost"}
     assert "GPU-1" not in (scan.readings or {})
     driver.plays("device uuid=GPU-0")
-    assert "not list it" in faults(gpus.scan())["GPU-1"]
+    assert fault_kinds(gpus.scan()) == {"GPU-0": "", "GPU-1": "lost"}
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
     assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
 
 
 def test_a_device_that_was_never_seen_whole_is_named_by_its_place(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0 lost=1")
-    assert faults(gpus.scan()) == {"index-0": "lost: GPU is lost"}
+    assert fault_kinds(gpus.scan()) == {"index-0": "lost"}
 
 
 def test_a_driver_that_goes_away_makes_all_devices_lost_until_it_is_back(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0")
     gpus.scan()
     driver.plays("driver gone")
-    assert faults(gpus.scan()) == {"GPU-0": "lost: NVML offers no device: Driver Not Loaded"}
+    assert re.match("lost: .*Driver Not Loaded", faults(gpus.scan())["GPU-0"])
     driver.plays("device uuid=GPU-0")
     assert faults(gpus.scan()) == {"GPU-0": ""}
 
@@ -149,7 +155,8 @@ def test_a_machine_without_a_driver_has_no_gpus_and_says_why(
 
     monkeypatch.setattr(pynvml, "nvmlInit", absent)
     scan = gpus.scan()
-    assert (scan.gpus, scan.absent) == ((), "NVML offers no device: NVML Shared Library Not Found")
+    assert scan.gpus == ()
+    assert str(pynvml.NVMLError(pynvml.NVML_ERROR_LIBRARY_NOT_FOUND)) in scan.absent
 
 
 def test_a_critical_event_is_told_once(driver: Driver, gpus: NvmlScanner) -> None:
@@ -215,7 +222,7 @@ def test_of_memory_that_the_kernel_manages_only_what_programs_hold_is_in_use(dri
 
 def test_a_machine_all_of_whose_devices_are_somebody_elses_says_so(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0 denied=1", "device uuid=GPU-1 denied=1")
-    assert faults(gpus.scan()) == {"unseen": "driver: this node may use none of the 2 devices of the machine"}
+    assert re.match(r"driver: .*\b2\b", faults(gpus.scan())["unseen"])
 
 
 def test_a_function_that_nvml_has_no_more_is_replaced_or_said_once(
@@ -228,12 +235,12 @@ def test_a_function_that_nvml_has_no_more_is_replaced_or_said_once(
     monkeypatch.setattr(pynvml, "nvmlDeviceGetTemperature", gone)
     monkeypatch.setattr(pynvml, "nvmlDeviceGetCurrentClocksThrottleReasons", gone)
     reading = (gpus.scan().readings or {})["GPU-0"]
-    assert (reading.temperature_c, reading.slowdown, caplog.messages) == (71, "thermal slowdown", [])
+    assert (reading.temperature_c, reading.slowdown, caplog.messages) == (71, SLOWDOWNS[0x40], [])
     monkeypatch.delattr(pynvml, "nvmlDeviceGetTemperatureV")
     for _ in range(2):
         assert (gpus.scan().readings or {})["GPU-0"].temperature_c is None
     (message,) = caplog.messages
-    assert "nvmlDeviceGetTemperatureV or nvmlDeviceGetTemperature" in message
+    assert re.search("event=nvml_function_missing .*nvmlDeviceGetTemperatureV", message)
 
 
 def test_a_driver_that_can_answer_next_to_nothing_still_shows_its_devices(
@@ -276,7 +283,7 @@ def test_a_divided_device_is_offered_by_its_parts_and_lost_with_them(
     assert scan.gpus[0].name == "Fake_9000 MIG 1g.10gb"
     assert (scan.readings or {})["MIG-a"].processes == ((7, GIB),)
     driver.plays("device uuid=GPU-0 mig=1 lost=1", *parts, "device uuid=GPU-1")
-    assert faults(gpus.scan()) == {"MIG-a": "lost: GPU is lost", "MIG-b": "lost: GPU is lost", "GPU-1": ""}
+    assert fault_kinds(gpus.scan()) == {"MIG-a": "lost", "MIG-b": "lost", "GPU-1": ""}
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")  # somebody made it whole again
     assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
 
@@ -319,8 +326,8 @@ class Hanging(ScriptedGpus):
 
 def test_a_driver_that_hangs_is_a_fault_of_its_devices_until_it_answers() -> None:
     hanging = Hanging()
-    patient = TimeLimitedScanner(hanging, 0.2)
-    assert faults(patient.scan()) == {"GPU-0": ""}
+    patient = TimeLimitedScanner(hanging, 0.0)
+    eventually(lambda: faults(patient.scan()) == {"GPU-0": ""}, "the first answer", 10)
     hanging.may_answer.clear()
     for _ in range(2):
         scan = patient.scan()
@@ -343,5 +350,5 @@ def test_a_driver_that_hangs_from_the_first_moment_keeps_no_node_from_starting()
 
 def test_a_scan_that_fails_is_a_fault_and_does_not_end_the_agent(caplog: pytest.LogCaptureFixture) -> None:
     scan = TimeLimitedScanner(NvmlScanner(None)).scan()
-    assert faults(scan)["unseen"].startswith("driver: the scan failed: AttributeError")
+    assert re.match("driver: .*AttributeError", faults(scan)["unseen"])
     assert "event=gpu_scan_failed" in caplog.text

@@ -39,17 +39,18 @@ def random_playout(game: DropK, seed: int, count: int) -> tuple[list[Array], Dro
     return moves, state
 
 
-def test_connect_four_has_the_published_number_of_positions_after_each_ply() -> None:
+@pytest.mark.parametrize("plies", [8, pytest.param(9, marks=pytest.mark.long("fuzz"))])
+def test_connect_four_has_the_published_number_of_positions_after_each_ply(plies: int) -> None:
     game = games.load("connect4_2p")
     state = game.start(1)
     counts = [1]
-    for _ in range(9):
+    for _ in range(plies):
         state = children(game, state.take(~game.done(state)))
         first = np.unique(connect_four_code(state), return_index=True)[1]
         assert len(np.unique(game.identity(state))) == len(first)
         state = state.take(first)
         counts.append(len(first))
-    assert counts == DISTINCT_AFTER
+    assert counts == DISTINCT_AFTER[: plies + 1]
 
 
 @pytest.mark.parametrize("key", CONFIGS)

@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import errno
+import os
 from pathlib import Path
 
 import numpy as np
@@ -71,41 +73,42 @@ def test_making_a_net_leaves_the_global_random_state_alone() -> None:
 def test_files_that_are_no_model_of_the_game_are_named(tmp_path: Path) -> None:
     game = games.load("connect4_2p")
     path = tmp_path / "model.pt"
-    with pytest.raises(WorkloadError, match=f"model {path} cannot be read: No such file"):
-        net.load(path, game)
-    path.write_bytes(b"not a model")
-    with pytest.raises(WorkloadError, match=f"{path} is not a model"):
-        net.load(path, game)
-    net.save(path, small(games.load("square8_2p")), 0)
-    with pytest.raises(WorkloadError, match="plays square8_2p, not connect4_2p"):
+    with pytest.raises(WorkloadError, match=f"{path}.*{os.strerror(errno.ENOENT)}"):
         net.load(path, game)
     whole = net.encode(small(game), 0)
-    path.write_bytes(whole[: len(whole) // 2])
-    with pytest.raises(WorkloadError, match=f"{path} is not a model"):
-        net.load(path, game)
     torch.save([1, 2], path)
-    with pytest.raises(WorkloadError, match=f"{path} is not a model"):
+    for content in (path.read_bytes(), b"not a model", whole[: len(whole) // 2]):
+        path.write_bytes(content)
+        with pytest.raises(WorkloadError, match=str(path)):
+            net.load(path, game)
+    net.save(path, small(games.load("square8_2p")), 0)
+    with pytest.raises(WorkloadError, match="square8_2p") as raised:
         net.load(path, game)
+    assert "connect4_2p" in str(raised.value)
 
 
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "value"),
     [
-        ({"format": 9}, "has format 9, this release reads 1"),
-        ({"spec": {"config": "connect4_2p"}}, "does not describe its network"),
-        ({"spec": {"config": "connect4_2p", "channels": 10**6, "blocks": 1}}, "asks for 1000000 channels"),
-        ({"spec": {"config": "connect4_2p", "channels": 4, "blocks": 1}}, "do not fit"),
-        ({"steps": -1}, "how long it was trained"),
-        ({"weights": {}}, "do not fit"),
+        ({"format": 97}, "97"),
+        ({"spec": {"config": "connect4_2p"}}, ""),
+        ({"spec": {"config": "connect4_2p", "channels": 10**6, "blocks": 1}}, "1000000"),
+        ({"spec": {"config": "connect4_2p", "channels": 4, "blocks": 1}}, ""),
+        ({"steps": -1}, ""),
+        ({"weights": {}}, ""),
     ],
 )
-def test_a_model_with_a_wrong_description_is_refused(tmp_path: Path, change: dict[str, object], sentence: str) -> None:
+def test_a_model_with_a_wrong_description_is_refused(tmp_path: Path, change: dict[str, object], value: str) -> None:
     game = games.load("connect4_2p")
     path = tmp_path / "model.pt"
     net.save(path, small(game), 0)
-    torch.save({**torch.load(path, weights_only=True), **change}, path)
-    with pytest.raises(WorkloadError, match=sentence):
+    content = torch.load(path, weights_only=True)
+    torch.save(content, path)
+    net.load(path, game)
+    torch.save(content | change, path)
+    with pytest.raises(WorkloadError, match=str(path)) as raised:
         net.load(path, game)
+    assert value in str(raised.value).replace(str(path), "")
 
 
 def test_a_model_with_a_weight_that_is_no_number_is_refused(tmp_path: Path) -> None:
@@ -114,7 +117,7 @@ def test_a_model_with_a_weight_that_is_no_number_is_refused(tmp_path: Path) -> N
     with torch.no_grad():
         network.score.bias[0] = torch.nan
     net.save(tmp_path / "model.pt", network, 0)
-    with pytest.raises(WorkloadError, match="not finite"):
+    with pytest.raises(WorkloadError, match=str(tmp_path / "model.pt")):
         net.load(tmp_path / "model.pt", game)
 
 
