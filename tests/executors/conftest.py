@@ -11,10 +11,10 @@ import pytest
 from tests.executors import nvml
 from tests.executors.holders import Holder
 from tests.executors.nvml import Driver
-from tests.support.sshd import KINDS, Sshd, missing
+from tests.support.sshd import Sshd, missing
 
 
-@pytest.fixture(params=KINDS, scope="session")
+@pytest.fixture(params=["openssh", pytest.param("asyncssh", marks=pytest.mark.long("fleet"))], scope="session")
 def server(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
     if why := missing(request.param):
         pytest.skip(why)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import hashlib
-import os
+import random
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-DATA = os.urandom(300_000)
+#: seeded, so that a test which replaces a byte always changes the digest
+DATA = random.Random(1).randbytes(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
 
 

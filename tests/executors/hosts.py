@@ -150,8 +150,8 @@ def door(server: Sshd, tmp_path: Path) -> SshTarget:
 
 
 PULSE = """
-import json, os, time
-for beat in range(1, 400):
+import itertools, json, os, time
+for beat in itertools.count(1):
     with open("progress.jsonl", "a") as file:
         file.write(json.dumps({"counts": {"games": beat}}) + chr(10))
     print("beat", beat, os.getpid(), flush=True)

@@ -52,3 +52,9 @@ def restarting(one: Node, count: int = 1) -> bool:
     """Whether it waits for this restart, and the cluster and the state database know it."""
     row = one.cluster.state.jobs["w.1"]
     return row.times_restarted == count and one.agent.status().waiting == 1
+
+
+def end_wait(one: Node) -> None:
+    """Make the restart that the node waits for due now."""
+    (runner,) = one.agent.runners.values()
+    runner.restarts.due_s = one.agent.context.clock.boot_s()

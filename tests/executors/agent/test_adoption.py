@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from executors.agent.agent import LEAVING
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from executors.process import control as process_control
@@ -126,7 +127,7 @@ async def test_a_stop_leaves_jobs_for_adoption_and_another_stop_takes_them_along
         await eventually(lambda: not strays_of(tmp_path))
         assert one.cluster.state.jobs[job.job].actual is Actual.STOPPED
         (peer,) = one.cluster.state.peers.values()
-        assert peer.facts.not_ready == "its process is stopping", "the item that comes back is not placed here"
+        assert peer.facts.not_ready == LEAVING, "the item that comes back is not placed here"
 
 
 async def test_a_stop_of_jobs_before_anything_was_adopted_stops_what_an_earlier_process_left(tmp_path: Path) -> None:

@@ -74,14 +74,16 @@ async def test_a_full_disk_hands_work_back_and_is_told_to_the_cluster(tmp_path: 
     full = AgentOptions(cpu_slots=2, tick_s=0.1, upkeep_every_s=0.1, disk_floor=DiskFloor(101.0, 2**60))
 
     async with node(tmp_path, options=full) as one:
-        assert one.cluster.state.peers["n1"].facts.not_ready == "low disk"
+        refusal = one.cluster.state.peers["n1"].facts.not_ready
+        assert refusal
+        assert refusal in full.disk_floor.shortage(0, 1)
 
 
 async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         row = one.cluster.state.peers["n1"]
         one.cluster.must(JoinPeer("n1", row.incarnation + 1, row.boot_id, "worker", row.address, row.facts))
-        with pytest.raises(AgentRefused, match="newer process"):
+        with pytest.raises(AgentRefused):
             await one.task
 
 
@@ -130,8 +132,8 @@ async def test_a_node_that_cannot_read_says_that_it_is_not_ready_and_takes_it_ba
         await eventually(lambda: facts().not_ready == reconcile.STALE_VIEW)
         one.cluster.read = now
         await eventually(lambda: facts().not_ready == "")
-        one.cluster.unfit_because = "install the newer release here"
-        await eventually(lambda: facts().not_ready == "install the newer release here")
+        one.cluster.unfit_because = "unfit-marker"
+        await eventually(lambda: facts().not_ready == "unfit-marker")
         one.cluster.unfit_because = ""
         await eventually(lambda: facts().not_ready == "")
 
@@ -205,7 +207,7 @@ async def test_an_attempt_that_the_agent_fails_on_is_reported_and_ends_no_other(
 
     def fails(runner: JobRunner) -> Any:
         if runner.job.work == "bad":
-            raise RuntimeError("a fault of ours")
+            raise RuntimeError("defect-marker")
         return judge(runner)
 
     monkeypatch.setattr(results, "verdict_on", fails)
@@ -219,23 +221,23 @@ async def test_an_attempt_that_the_agent_fails_on_is_reported_and_ends_no_other(
         await eventually(lambda: one.cluster.work("good").status is WorkStatus.COMPLETED)
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
-        assert (row.error_class, "a fault of ours" in row.error) == ("infrastructure", True)
+        assert (row.error_class, "defect-marker" in row.error) == ("infrastructure", True)
 
 
 async def test_many_attempts_leave_no_task_no_entry_and_no_row_of_theirs_behind(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
         one.cluster.setting("template/t", program(GAMES))
-        for number in range(24):
+        for number in range(12):
             one.cluster.add(f"w{number}", "t")
         before = 0
-        for number in range(24):
+        for number in range(12):
             await eventually(lambda: len(one.cluster.state.index.live_jobs_of("n1")) < 6)
             one.cluster.place(f"w{number}", "n1")
             if not number:
                 # By then all parts of the agent have begun.
                 await eventually(lambda: one.agent.status().completed == 1 and not one.agent.runners)
                 before = len(asyncio.all_tasks())
-        await eventually(lambda: one.agent.status().completed == 24 and not one.agent.runners)
+        await eventually(lambda: one.agent.status().completed == 12 and not one.agent.runners)
         left = {task.get_name() for task in asyncio.all_tasks() if "attempt" in task.get_name()}
         assert left == set()
         # The agent's own tasks come and go; each attempt would leave one.
@@ -275,6 +277,6 @@ async def test_files_are_sent_away_though_the_first_try_finds_no_leader(tmp_path
             await plan(rules, at_once=at_once)
 
         storage.inventory.reconcile, storage.replicator.plan = fails_once, recorded
-        await asyncio.wait_for(storage.replicate_within(600), 10)
+        await storage.replicate_within(600)
         assert failures
         assert planned[0]

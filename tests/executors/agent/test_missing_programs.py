@@ -17,17 +17,17 @@ from tests.executors.memory import eventually
 NEWEST = replace(OPTIONS, feature_level=3)
 
 ABSENT = [
-    (Template(argv=("{python}", "-c", "pass"), tree="/no/such/tree"), "tree /no/such/tree is no directory"),
-    (Template(argv=("/no/such/program",)), "/no/such/program could not be started"),
-    (Template(argv=("no-such-program",)), "no-such-program could not be started"),
-    (Template(argv=("{python}", "-c", "pass"), defaults={"python": "/no/python"}), "/no/python could not be started"),
-    (Template(argv=("{python}", "-c", "pass"), cwd="/no/such/place"), "/no/such/place, where it starts"),
+    (Template(argv=("{python}", "-c", "pass"), tree="/no/such/tree"), "/no/such/tree"),
+    (Template(argv=("/no/such/program",)), "/no/such/program"),
+    (Template(argv=("no-such-program",)), "no-such-program"),
+    (Template(argv=("{python}", "-c", "pass"), defaults={"python": "/no/python"}), "/no/python"),
+    (Template(argv=("{python}", "-c", "pass"), cwd="/no/such/place"), "/no/such/place"),
 ]
 
 
-@pytest.mark.parametrize(("template", "words"), ABSENT, ids=[words for _, words in ABSENT])
+@pytest.mark.parametrize(("template", "missing"), ABSENT, ids=[missing for _, missing in ABSENT])
 async def test_what_is_not_on_a_machine_costs_no_attempt_and_keeps_such_work_away(
-    tmp_path: Path, template: Template, words: str
+    tmp_path: Path, template: Template, missing: str
 ) -> None:
     async with node(tmp_path, options=NEWEST) as one:
         one.cluster.must(RaiseFeatureLevel(3))
@@ -36,8 +36,8 @@ async def test_what_is_not_on_a_machine_costs_no_attempt_and_keeps_such_work_awa
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.PENDING)
         row = one.cluster.work("w")
         assert (row.attempts, row.failed_on) == (0, ())
-        assert words in row.reason
-        assert words in one.cluster.state.peers["n1"].lacking["t"]
+        assert missing in row.reason
+        assert missing in one.cluster.state.peers["n1"].lacking["t"]
         assert not one.cluster.state.peers["n1"].failures
         assert "t" in one.agent.context.programs.told(2.0**60), "it is not tried again in vain"
         one.cluster.setting("template/t", program(GAMES))
@@ -60,7 +60,7 @@ async def test_work_comes_back_once_its_tree_is_there(tmp_path: Path) -> None:
 def test_what_cannot_be_seen_is_tried_again_after_pauses_that_double() -> None:
     programs = NodePrograms()
     programs.failed("v", "its build failed", 0.0)
-    programs.failed("v", "the same, of a job that began with it", 1.0)
+    programs.failed("v", "duplicate", 1.0)
     assert programs.told(PAUSE_S - 1) == {"v": "its build failed"}
     assert not programs.told(PAUSE_S)
     programs.failed("v", "again", PAUSE_S)

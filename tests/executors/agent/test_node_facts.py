@@ -8,7 +8,7 @@ import pytest
 from executors.agent import node_facts
 from executors.agent.context import AgentOptions
 from executors.machine.disk_floor import DiskFloor
-from executors.machine.gpu import health
+from executors.machine.gpu import health, xids
 from executors.machine.gpu.nvml import NvmlScanner, Scan
 from statemachine.commands.artifacts import ForgetArtifact, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
@@ -131,7 +131,7 @@ def test_a_critical_event_drains_that_gpu_alone_and_for_a_while(tmp_path: Path, 
             driver.plays("device uuid=GPU-0", "device uuid=GPU-1", "event gpu=GPU-1 xid=79 number=1")
             await eventually(lambda: row().gpu_drains)
             (drain,) = row().gpu_drains
-            assert (drain.gpu, "xid 79" in drain.reason) == ("GPU-1", True)
+            assert (drain.gpu, "79" in drain.reason) == ("GPU-1", True)
             left = drain.until_ms - one.cluster.state.now_ms
             assert 0 < left <= one.cluster.state.timing.gpu_suspect_ms
             assert not row().draining
@@ -150,7 +150,7 @@ def test_a_gpu_that_somebody_has_to_look_after_is_drained_until_they_have(tmp_pa
             driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=8 number=1", "event gpu=GPU-0 xid=54 number=2")
             await eventually(lambda: one.cluster.state.peers["n1"].gpu_drains)
             (drain,) = one.cluster.state.peers["n1"].gpu_drains
-            assert (drain.until_ms, "check its power cables" in drain.reason) == (0, True)
+            assert (drain.until_ms, xids.advice(54).text in drain.reason) == (0, True)
 
     run(go)
 
@@ -207,7 +207,8 @@ def test_a_gpu_whose_memory_does_not_come_back_is_reported_until_it_does(
             driver.plays("device uuid=GPU-0 used=40")
             over.touch()
             await eventually(lambda: one.cluster.work("a").status is WorkStatus.COMPLETED)
-            await eventually(lambda: "not come back" in gpu().fault)
+            await eventually(lambda: gpu().fault)
+            assert one.agent.node.unsettled == {"GPU-0"}
             assert gpu().foreign_bytes == 0
             driver.plays("device uuid=GPU-0 used=1")
             await eventually(lambda: not gpu().fault)

@@ -15,7 +15,7 @@ def test_a_new_holder_ends_the_pause_after_a_failed_fetch_but_not_after_a_failed
     programs = NodePrograms()
     programs.not_fetched(queries.resolve(cluster.state, "project", LOST))
     for digest in (LOST, BROKEN):
-        programs.failed(digest, "it is not ready", 0.0)
+        programs.failed(digest, "failure", 0.0)
 
     def paused() -> set[str]:
         programs.retry_fetches(cluster.state)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import io
+import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -18,6 +20,7 @@ from executors.machine.disk_floor import DiskFloor
 from executors.process import shim
 from executors.storage import packed_tree
 from executors.storage.file_copies import remove_tree
+from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.peers import JoinPeer
@@ -137,7 +140,8 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
         version = one.select(f"echo {'very ' * 100} long >&2; echo no such compiler >&2; exit 3")
         one.begin("a")
         said = await one.lacks(version)
-        assert f"version {version.digest[:12]} of the project othello is not ready there" in said
+        assert version.digest[:12] in said
+        assert "othello" in said
         assert "workload update" in said
         await eventually(lambda: one.cluster.work("a").status is WorkStatus.PENDING)
         assert (one.cluster.work("a").attempts, one.cluster.state.peers["n1"].failures) == (0, 0)
@@ -151,13 +155,13 @@ def test_a_build_that_fails_costs_no_attempt_and_the_next_version_runs(fleet: An
 def test_a_disk_without_room_for_a_version_is_the_machines_fault(fleet: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(packed: Path, folder: Path) -> None:
         folder.mkdir(parents=True)
-        raise OSError(28, "No space left on device")
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def go(one: Fleet) -> None:
         monkeypatch.setattr(packed_tree, "unpack", full)
         version = one.select(*BUILD)
         one.begin("a")
-        assert "No space left on device" in await one.lacks(version)
+        assert os.strerror(errno.ENOSPC) in await one.lacks(version)
         assert one.cluster.work("a").attempts == 0
         assert not list((one.one.data_dir / "projects").glob("*/tree"))
 
@@ -189,8 +193,10 @@ def test_a_build_ends_with_its_node_and_is_made_anew_by_the_next_one(fleet: Any,
     fleet(go)
 
 
-@pytest.mark.parametrize("why", ["it took more than", "low disk"])
-def test_a_build_that_takes_too_much_is_ended(fleet: Any, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
+@pytest.mark.parametrize(("resource", "limit"), [("time", "60 min"), ("disk", "100 %")])
+def test_a_build_that_takes_too_much_is_ended(
+    fleet: Any, monkeypatch: pytest.MonkeyPatch, resource: str, limit: str
+) -> None:
     monkeypatch.setattr(project_builds, "RENEW_S", 0.1)
 
     async def go(one: Fleet) -> None:
@@ -198,29 +204,30 @@ def test_a_build_that_takes_too_much_is_ended(fleet: Any, monkeypatch: pytest.Mo
         one.begin("a")
         await eventually(lambda: building(one.one))
         context = one.one.agent.context
-        if why == "low disk":
+        if resource == "disk":
             changed = replace(context, options=replace(context.options, disk_floor=DiskFloor(100.0, 2**60)))
         else:
             changed = replace(context, clock=SimpleNamespace(boot_s=lambda: 2.0**40, wall_ms=lambda: 0))
         monkeypatch.setattr(context.projects, "_context", changed)
-        assert why in await one.lacks(version)
+        assert limit in await one.lacks(version)
         assert not building(one.one)
 
     fleet(go)
 
 
-def test_versions_that_no_job_uses_make_room(fleet: Any) -> None:
+def test_versions_that_no_job_uses_make_room(fleet: Any, tmp_path: Path) -> None:
     async def go(one: Fleet) -> None:
         one.select(*BUILD)
         one.begin("a")
         await one.completed("a")
         await eventually(lambda: not one.one.agent.runners)
-        used = one.select(*BUILD, "sleep 1", number=2)
+        used = one.select(*BUILD, f"until test -e {tmp_path}/go; do sleep 0.05; done", number=2)
         one.begin("b")
         projects = one.one.agent.context.projects
         await eventually(lambda: building(one.one))
         assert await projects.delete_unused(3600.0) == 0
         assert await projects.delete_unused() == 1
+        (tmp_path / "go").touch()
         await eventually(lambda: projects.ready == {used.digest})
         one.one.agent.context.blobs.quota_bytes = 1
         await one.one.agent.storage.inventory.evict()
@@ -238,7 +245,9 @@ def test_a_host_without_a_node_says_that_projects_do_not_travel_there(fleet: Any
         one.one.agent.context.projects = None
         version = one.select(*BUILD)
         one.begin("a")
-        assert "install a node there" in await one.lacks(version)
+        assert "othello" in await one.lacks(version)
+        assert one.builds == 0
+        assert version.digest in one.one.agent.context.programs.told(2.0**60), "it is never retried"
 
     fleet(go)
 
@@ -284,12 +293,12 @@ def test_two_versions_meet_in_one_evaluation(fleet: Any, tmp_path: Path) -> None
     fleet(go)
 
 
-@pytest.mark.parametrize("fault", ["its files do not come", "it cannot be built"])
+@pytest.mark.parametrize("fault", ["fetch", "build"])
 def test_a_version_loses_no_match_because_its_files_do_not_come_but_one_that_cannot_be_built_does(
     fault: str, fleet: Any
 ) -> None:
     async def go(one: Fleet) -> None:
-        comes = fault == "it cannot be built"
+        comes = fault == "build"
         old = one.select("echo no such compiler >&2; exit 3")
         if not comes:
             one.holders.append(Holder(status=500))
@@ -297,7 +306,7 @@ def test_a_version_loses_no_match_because_its_files_do_not_come_but_one_that_can
         meet(one, one.select(*BUILD, number=2), old)
         await eventually(lambda: one.cluster.work("match").reason)
         row = one.cluster.work("match")
-        assert ("player b cannot play: " in row.reason) is comes
+        assert (CANNOT_PLAY.format("b") in row.reason) is comes
         assert (row.error_class, row.attempts) == (("user", 1) if comes else ("infrastructure", 0))
 
     fleet(go)

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from executors.agent.reconcile import OVERDUE_S, Action, ActionKind, Capacity, LocalJob, Phase, plan
+from executors.agent.reconcile import OVERDUE_S, ActionKind, Capacity, LocalJob, Phase, plan
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.types import Needs
 
@@ -160,9 +160,8 @@ def test_the_table_of_single_cases(
 def test_a_new_fence_ends_the_old_attempt_and_the_new_one_waits_for_its_end() -> None:
     new = assigned("w.2", 9, "w")
     old = LocalJob("w.1", 7, "w", Phase.RUNNING)
-    assert plan([new], [old], NOW, Capacity()) == [
-        Action(ActionKind.KILL, "w.1", 7, "it is no longer assigned to this node under this fence")
-    ]
+    (kill,) = plan([new], [old], NOW, Capacity())
+    assert (kill.kind, kill.job, kill.fence) == (ActionKind.KILL, "w.1", 7)
     (start,) = plan([new], [LocalJob("w.1", 7, "w", Phase.ENDED, ordered_at_s=NOW)], NOW, Capacity())
     assert (start.kind, start.job) == (ActionKind.START, "w.2")
 

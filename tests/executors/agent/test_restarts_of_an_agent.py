@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+from executors.agent.runner.restart_policy import after_restarts
 from executors.agent.state_db import StateDb
 from executors.machine import host
 from statemachine.commands import decode_command
@@ -17,29 +18,29 @@ from statemachine.commands.jobs import FailJob, RestartJob, StopJob
 from statemachine.commands.peers import JoinPeer
 from statemachine.schema.jobs import Actual
 from statemachine.schema.work import WorkStatus
-from statemachine.settings.templates import Restart
 from statemachine.types import PeerFacts
 from tests.executors.agents import GAMES, Node, node, program, strays_of
 from tests.executors.memory import QUICK, MemoryCluster, eventually
-from tests.executors.restarting import LATER, SOON, place, restarting, starts
+from tests.executors.restarting import LATER, SOON, end_wait, place, restarting, starts
 
 
 async def test_an_agent_that_is_started_anew_goes_on_waiting_and_does_not_forget_what_was_used_up(
     tmp_path: Path,
 ) -> None:
-    soon = Restart(attempts=2, on=("cuda",), delay_ms=700, cap_ms=700, jitter_percent=0)
-
     async with node(tmp_path) as one:
-        place(one, tmp_path, 99, soon)
+        place(one, tmp_path, 99, LATER)
         for count in (1, 2):
             await eventually(lambda count=count: restarting(one, count))
             await one.crash()
             await one.again()
             await one.joined()
+            await eventually(lambda count=count: restarting(one, count))
+            assert len(starts(tmp_path)) == count
+            end_wait(one)
         await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
         assert len(starts(tmp_path)) == 3
         row = one.cluster.state.jobs["w.1"]
-        assert row.error.startswith("after 2 restarts on its node:")
+        assert after_restarts(2, "") in row.error
         assert "start 3 was in vain" in row.error
         announced = [c.count for c in one.cluster.commands if isinstance(c, RestartJob)]
         assert announced == [1, 2]

@@ -114,7 +114,7 @@ async def test_an_ssh_host_is_checked_too(server: Sshd, tmp_path: Path, monkeypa
 async def test_a_probe_that_hangs_is_ended_and_leaves_nothing(tmp_path: Path) -> None:
     with ThreadPoolExecutor(2) as threads:
         probes = ProbeRunner(LocalDriver(tmp_path, threads, threads), tmp_path)
-        with pytest.raises(ProbeError, match="did not finish"):
+        with pytest.raises(ProbeError, match=r"\b0\.5\b"):
             await probes.run("import time; time.sleep(600)", 0.5, {"PROBE": str(tmp_path)})
     await eventually(lambda: not shim.find_marked(str(tmp_path), "PROBE"))
     assert not list((tmp_path / "jobs").iterdir())

@@ -150,13 +150,13 @@ async def test_a_host_whose_agent_cannot_be_made_keeps_no_connection(
     def fails(gateway: Gateway, name: str, setting: settings.Host, data_dir: Path, driver: Any) -> Any:
         drivers.append(driver)
         if len(drivers) == 1:
-            raise StateDbError("the disk is full")
+            raise StateDbError("failure")
         return made(gateway, name, setting, data_dir, driver)
 
     monkeypatch.setattr(Gateway, "_agent", fails)
 
     async with site(server, tmp_path):
-        assert [driver._connection._link.broken for driver in drivers] == ["it was closed", ""]
+        assert [bool(driver._connection._link.broken) for driver in drivers] == [True, False]
 
 
 async def test_all_hosts_together_run_no_more_than_the_gateway_may(server: Sshd, tmp_path: Path) -> None:

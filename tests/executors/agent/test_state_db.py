@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 import sqlite3
 from pathlib import Path
 
@@ -65,11 +66,11 @@ def test_a_ledger_of_another_schema_is_left_alone(tmp_path: Path) -> None:
     db.execute("update meta set value = 99 where name = 'schema'")
     db.commit()
     db.close()
-    with pytest.raises(StateDbError, match="schema 99"):
+    with pytest.raises(StateDbError, match=r"\b99\b"):
         StateDb(tmp_path / "l")
 
 
 def test_a_file_that_is_no_ledger_is_named(tmp_path: Path) -> None:
     (tmp_path / "l").write_bytes(b"this is no database, it is a text of some length" * 100)
-    with pytest.raises(StateDbError, match="cannot be opened"):
+    with pytest.raises(StateDbError, match=re.escape(str(tmp_path / "l"))):
         StateDb(tmp_path / "l")

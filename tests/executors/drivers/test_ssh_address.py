@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from executors.drivers.ssh.address import Login, address_of, read_login
@@ -30,14 +32,14 @@ def test_the_port_of_a_host_may_stand_in_its_address(address: str, port: int, fo
     "address", ["u@10.0.0.50", "ssh://cpu-1", "cpu-1:", "cpu-1:ssh", "a b", "[cpu-1]:22", "a:1:2", " "]
 )
 def test_an_address_that_is_none_says_what_it_takes(address: str) -> None:
-    with pytest.raises(ValueError, match="a name or an IP address"):
+    with pytest.raises(ValueError, match=re.escape(repr(address))):
         address_of(host(address))
 
 
 def test_a_port_that_is_none_or_another_one_than_the_fields_is_refused() -> None:
-    with pytest.raises(ValueError, match="ports are 1 to 65535"):
+    with pytest.raises(ValueError, match="65535"):
         address_of(host("cpu-1:70000"))
-    with pytest.raises(ValueError, match="name two ports"):
+    with pytest.raises(ValueError, match="2200"):
         address_of(host("cpu-1:2222", 2200))
 
 
@@ -59,20 +61,20 @@ def test_where_to_log_in_is_read_as_people_paste_it(text: str, login: Login) -> 
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "named"),
     [
-        ("gpu-1 2222", "'2222' is too much"),
-        ("ssh -p 2222", "names no machine"),
-        ("ssh -Z gpu-1", "-Z not recognized"),
-        ("ssh -p ssh gpu-1", "'ssh' is no port"),
-        ("ssh -p 2200 gpu-1:23", "name two ports"),
-        ("ssh -l ann bob@gpu-1", "two users"),
+        ("gpu-1 2222", "'2222'"),
+        ("ssh -p 2222", "USER@ADDRESS"),
+        ("ssh -Z gpu-1", "-Z.*-Z"),
+        ("ssh -p ssh gpu-1", "'ssh'"),
+        ("ssh -p 2200 gpu-1:23", "23.*2200"),
+        ("ssh -l ann bob@gpu-1", "bob.*bob"),
         ("ssh -F other gpu-1", "~/.ssh/config"),
         ("ssh -o 'ProxyCommand nc %h %p' gpu-1", "~/.ssh/config"),
-        ("ssh 'gpu-1", "No closing quotation"),
-        ("a " * 1_000_000, "2000000 characters"),
+        ("ssh 'gpu-1", "gpu-1"),
+        pytest.param("a " * 1_000_000, "2000000", id="too long"),
     ],
 )
-def test_a_login_that_cannot_be_meant_is_refused(text: str, said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_a_login_that_cannot_be_meant_is_refused(text: str, named: str) -> None:
+    with pytest.raises(ValueError, match=named):
         read_login(text)

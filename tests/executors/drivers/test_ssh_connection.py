@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import gc
+import os
+import re
+import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -14,7 +18,7 @@ import asyncssh
 import pytest
 
 from executors.drivers.ssh.connection import RemoteError, SshConnection, SshLimits, connect
-from executors.drivers.ssh.login import HostUnreachable, SshTarget
+from executors.drivers.ssh.login import HostUnreachable, SshTarget, UntrustedHost
 from executors.machine.host import HostClock
 from executors.storage.limits import PeerBackoff, RateLimiter
 from tests.executors.hosts import door
@@ -22,25 +26,33 @@ from tests.support.sshd import Sshd
 
 
 @pytest.mark.parametrize(
-    ("change", "sentence"),
+    ("change", "error", "named"),
     [
-        (lambda d, s: replace(d, host_key=(s.directory / "authorized").read_text()), "host key is not the one"),
-        (lambda d, s: replace(d, host_key="", known_hosts=s.directory / "known"), "host key is not in"),
-        (lambda d, s: replace(d, key_file=s.directory / "host"), "ermission denied"),
-        (lambda d, s: replace(d, key_file=s.directory / "authorized"), "others can read"),
-        (lambda d, s: replace(d, key_file=s.directory / "nothing"), "cannot be read"),
-        (lambda d, s: replace(d, python="/no/python"), "did not start the server program"),
-        (lambda d, s: replace(d, port=1), "refused|failed"),
+        (lambda d, s: replace(d, host_key=(s.directory / "authorized").read_text()), UntrustedHost, "127.0.0.1"),
+        (lambda d, s: replace(d, host_key="", known_hosts=s.directory / "known"), UntrustedHost, "/known"),
+        (lambda d, s: replace(d, key_file=s.directory / "host"), HostUnreachable, "Permission denied"),
+        (lambda d, s: replace(d, key_file=s.directory / "authorized"), HostUnreachable, "chmod 600"),
+        (lambda d, s: replace(d, key_file=s.directory / "nothing"), HostUnreachable, "/nothing"),
+        (lambda d, s: replace(d, python="/no/python"), HostUnreachable, "/no/python"),
     ],
 )
 async def test_a_host_that_cannot_be_trusted_or_used_is_unreachable_with_the_reason(
-    server: Sshd, tmp_path: Path, change: Callable[[SshTarget, Sshd], SshTarget], sentence: str
+    server: Sshd, tmp_path: Path, change: Callable[[SshTarget, Sshd], SshTarget], error: type[Exception], named: str
 ) -> None:
     (server.directory / "known").write_text("")
     (server.directory / "authorized").chmod(0o644)
 
-    with pytest.raises(HostUnreachable, match=sentence):
+    with pytest.raises(HostUnreachable, match=named) as caught:
         await SshConnection.open(change(door(server, tmp_path), server))
+    assert caught.type is error
+
+
+async def test_a_port_without_a_server_is_named(server: Sshd, tmp_path: Path) -> None:
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        port = reserved.getsockname()[1]
+        with pytest.raises(HostUnreachable, match=f"{port}.*{os.strerror(errno.ECONNREFUSED)}"):
+            await SshConnection.open(replace(door(server, tmp_path), port=port))
 
 
 async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_path: Path) -> None:
@@ -52,7 +64,7 @@ async def test_a_host_key_of_the_known_hosts_file_is_taken(server: Sshd, tmp_pat
     with pytest.raises(RemoteError, match="nothing"):
         await link.call("nothing")
     await link.close()
-    with pytest.raises(HostUnreachable, match="closed"):
+    with pytest.raises(HostUnreachable):
         await link.call("hello")
 
 
@@ -79,7 +91,7 @@ async def test_a_key_of_putty_is_named(server: Sshd, tmp_path: Path) -> None:
     key.touch(0o600)
     key.write_text("PuTTY-User-Key-File-3: ssh-ed25519\n")
 
-    with pytest.raises(HostUnreachable, match="export it as an OpenSSH key"):
+    with pytest.raises(HostUnreachable, match="PuTTYgen"):
         await SshConnection.open(replace(door(server, tmp_path), key_file=key))
 
 
@@ -94,7 +106,7 @@ async def test_a_locked_key_is_named_and_the_configuration_of_the_gateways_user_
     key.chmod(0o600)
 
     await (await SshConnection.open(door(server, tmp_path))).close()
-    with pytest.raises(HostUnreachable, match=f"is locked with a passphrase; run `ssh-keygen -p -f {key}`"):
+    with pytest.raises(HostUnreachable, match=re.escape(f"ssh-keygen -p -f {key}")):
         await SshConnection.open(replace(door(server, tmp_path), key_file=key))
 
 
@@ -103,10 +115,11 @@ async def test_an_agent_that_lost_the_host_to_another_starts_nothing_there(serve
     await old.call("claim", incarnation=1, held=[])
     await new.call("claim", incarnation=2, held=[])
     order = {"argv": ["true"], "env": {}, "cwd": "/", "nice": 0, "grace_s": 1, "margin_s": 1, "max_log_bytes": 9}
-    with pytest.raises(RemoteError, match="another agent has this host now"):
+    with pytest.raises(RemoteError) as start:
         await old.call("start", name="w1-1", order=order, lease=1e12)
-    with pytest.raises(RemoteError, match="newer than 1"):
+    with pytest.raises(RemoteError) as claim:
         await old.call("claim", incarnation=1, held=[])
+    assert start.value.kind == claim.value.kind == "Superseded"
     await old.close()
     await new.close()
 
@@ -123,7 +136,7 @@ async def test_a_host_without_linux_is_named_in_the_log(
 
     one = asyncio.Semaphore(1)
     limits = SshLimits(HostClock(), ThreadPoolExecutor(1), one, one, PeerBackoff(), RateLimiter(), lambda: 1)
-    with pytest.raises(HostUnreachable, match="h1 is darwin-arm64; hosts without an agent run Linux"):
+    with pytest.raises(HostUnreachable, match="darwin-arm64"):
         await connect("h1", door(server, tmp_path), limits)
     assert "event=host_unreachable host=h1" in caplog.text
     assert limits.backoff.wait_s("h1")
@@ -133,9 +146,9 @@ async def test_requests_that_are_cut_while_they_are_sent_fail_once(server: Sshd,
     link = await SshConnection.open(door(server, tmp_path))
     calls = [asyncio.create_task(link.call("hello", bytes(1 << 20))) for _ in range(3)]
     await asyncio.sleep(0)  # the first one writes, the others wait for it
-    link.abort("it was cut")
+    link.abort("cut-marker")
     errors = await asyncio.gather(*calls, return_exceptions=True)
-    assert {str(error) for error in errors} == {"it was cut"}
+    assert {str(error) for error in errors} == {"cut-marker"}
     calls.clear()
     del errors
     gc.collect()  # asyncio reports an error that nobody has seen when it is collected

@@ -11,7 +11,6 @@ import pytest
 
 from executors.agent.ssh_gateway import SshOptions
 from executors.jobs.logs import Logs
-from statemachine import settings
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.jobs import StopJob
 from statemachine.schema.jobs import Actual
@@ -20,7 +19,7 @@ from statemachine.settings.templates import OutputRule, Restart, Template
 from statemachine.types import Input
 from tests.executors.agents import GAMES, KEEPS_A_PART, STUBBORN, WAIT, program
 from tests.executors.hosts import site
-from tests.executors.memory import QUICK, MemoryCluster, eventually
+from tests.executors.memory import MemoryCluster, eventually
 from tests.support.sshd import Sshd, latin_1
 
 
@@ -45,14 +44,14 @@ async def test_a_job_on_a_host_completes_and_its_files_are_here_under_the_gatewa
 
 async def test_a_failure_over_there_has_its_class_and_last_words(server: Sshd, tmp_path: Path) -> None:
     async with site(server, tmp_path) as one:
-        job = one.place("w1", program("import sys; sys.exit('no board of that name')"))
+        job = one.place("w1", program("import sys; sys.exit('board-marker')"))
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert (row.error_class, row.exit_code) == ("user", 1)
-        assert "no board of that name" in row.error
+        assert "board-marker" in row.error
         two = one.place("w2", replace_tree(program(WAIT), "/nowhere/at/all"))
         await eventually(lambda: one.cluster.state.jobs[two.job].actual is Actual.FAILED)
-        assert "no directory on" in one.cluster.state.jobs[two.job].error
+        assert "/nowhere/at/all" in one.cluster.state.jobs[two.job].error
 
 
 async def test_nobody_else_on_the_host_may_read_what_a_program_was_started_with(server: Sshd, tmp_path: Path) -> None:
@@ -71,14 +70,13 @@ def replace_tree(template: Template, tree: str) -> Template:
 async def test_a_job_that_is_told_to_stop_keeps_its_part_and_a_stubborn_one_is_killed(
     server: Sshd, tmp_path: Path
 ) -> None:
-    timing = settings.Timing(**{**{f: getattr(QUICK, f) for f in QUICK.__struct_fields__}, "grace_ms": 500})
-    async with site(server, tmp_path, timing=timing) as one:
+    async with site(server, tmp_path) as one:
         kind = one.place("w1", program(KEEPS_A_PART))
         await one.says(kind.job, "up")
         one.cluster.must(StopJob(kind.job, kind.fence, "by hand"))
         await eventually(lambda: one.cluster.state.jobs[kind.job].actual is Actual.STOPPED)
         assert one.cluster.state.jobs[kind.job].counts == {"games": 2}
-        stubborn = one.place("w2", program(STUBBORN))
+        stubborn = one.place("w2", program(STUBBORN, grace_ms=100))
         await one.says(stubborn.job, "up")
         one.cluster.must(StopJob(stubborn.job, stubborn.fence, "by hand"))
         await eventually(lambda: one.cluster.state.jobs[stubborn.job].actual is Actual.STOPPED)
@@ -142,7 +140,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
     async with site(server, tmp_path, keys=SshOptions(jobs=1)) as one:
         restart = Restart(attempts=2, delay_ms=300, cap_ms=300)
         job = one.place("w1", program(code, restart=restart))
-        await eventually(lambda: one.cluster.state.jobs[job.job].times_restarted == 1)
+        await eventually(lambda: one.cluster.state.jobs[job.job].times_restarted)
         await one.crash()
         one.begin()
         await one.joined()

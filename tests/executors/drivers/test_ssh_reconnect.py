@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 from executors.jobs.logs import Logs
-from statemachine import settings
+from executors.process import shim
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.types import Input
 from tests.executors.agents import GAMES, STUBBORN, program
@@ -108,14 +108,19 @@ async def test_an_ssh_server_that_is_killed_and_started_again_finds_the_job_runn
 async def test_a_lease_that_lapses_ends_the_job_though_gateway_and_connection_are_gone(
     server: Sshd, tmp_path: Path
 ) -> None:
-    short = settings.Timing(
-        heartbeat_ms=500, suspect_after_ms=1_000, dead_after_ms=2_000, lease_ms={"default": 6_500}, grace_ms=1_000
-    )
-    async with site(server, tmp_path, timing=short) as one:
+    async with site(server, tmp_path) as one:
         job = one.place("w1", program(STUBBORN))
         await one.says(job.job, "up")
         assert one.living()
         await one.crash()
         one.proxy.closed = True
         one.proxy.cut()
-        await eventually(lambda: not one.living(), 15)
+        (folder,) = map(str, one.over_there())
+        assert 0 < shim.read_lease(folder, 0.0) <= shim.boot_s() + job.lease_ms / 1000
+
+        def has_ended_by_lease() -> bool:
+            # Written at each poll, because a renewal that was in transit may still arrive.
+            shim.write_lease(folder, shim.boot_s())
+            return not one.living()
+
+        await eventually(has_ended_by_lease)

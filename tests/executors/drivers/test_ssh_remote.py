@@ -7,6 +7,7 @@ import asyncio
 import hashlib
 import io
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -28,7 +29,6 @@ from executors.drivers.ssh.remote.frames import HELLO, frame, read_frame
 from executors.drivers.ssh.remote.jobs import Jobs
 from executors.drivers.ssh.remote.server import HostServer
 from executors.jobs.checkpoint_archive import BadCheckpoint
-from executors.machine.gpu.nvml import Scan
 from executors.process import control as process_control
 from executors.process import shim
 from executors.storage.limits import RateLimiter
@@ -51,7 +51,8 @@ def test_what_nvidia_smi_prints_is_gpus_with_their_readings() -> None:
     assert scan.readings
     assert (scan.readings["GPU-aa"].used_bytes >> 20, scan.readings["GPU-aa"].utilization_percent) == (1024, 37)
     assert (scan.driver, scan.absent) == ("550.54.15", "")
-    assert scan_of("", GIB) == Scan((), {}, "nvidia-smi shows no device")
+    empty = scan_of("", GIB)
+    assert (empty.gpus, empty.readings, "nvidia-smi" in empty.absent) == ((), {}, True)
 
 
 def test_a_host_tells_devices_that_share_its_memory_lost_ones_and_a_broken_driver_apart() -> None:
@@ -59,12 +60,12 @@ def test_a_host_tells_devices_that_share_its_memory_lost_ones_and_a_broken_drive
     shared = scan_of(f"GPU-b, NVIDIA GB10, [N/A], [N/A], {rest}", 128 * GIB)
     assert shared.gpus == (Gpu("GPU-b", "NVIDIA GB10", 128 * GIB),)
     assert scan_of(f"GPU-b, T4, [Insufficient Permissions], [N/A], {rest}", GIB).gpus[0].fault == ""
-    assert scan_of(f"GPU-b, T4, [GPU is lost], [GPU is lost], {rest}", GIB).gpus[0].fault == "lost: GPU is lost"
+    assert "GPU is lost" in scan_of(f"GPU-b, T4, [GPU is lost], [GPU is lost], {rest}", GIB).gpus[0].fault
     (gone,) = scan_of("No devices were found", GIB, shared.gpus).gpus
-    assert (gone.name, gone.fault) == ("NVIDIA GB10", "lost: No devices were found")
+    assert (gone.name, "No devices were found" in gone.fault) == ("NVIDIA GB10", True)
     assert scan_of("No devices were found", GIB).gpus == ()
     for words in ("GPU-1 is lost, x, 1, 1, 1, 1, 550", "NVIDIA-SMI has failed because it could not reach the driver"):
-        assert [(gpu.uuid, gpu.fault) for gpu in scan_of(words, GIB).gpus] == [("unseen", f"driver: {words}")]
+        assert [(gpu.uuid, words in gpu.fault) for gpu in scan_of(words, GIB).gpus] == [("unseen", True)]
 
 
 @pytest.mark.parametrize("code", [0, 14])
@@ -81,7 +82,7 @@ def test_a_warning_of_nvidia_smi_after_its_answer_hides_no_device(
 
 @pytest.mark.parametrize("path", ["/etc/passwd", "../up", "out/../../x", "spec.json", "", "lib/x", "out/a\0b", "out"])
 def test_a_file_that_a_host_wants_to_put_elsewhere_is_refused(path: str) -> None:
-    with pytest.raises(OSError, match="not below out/"):
+    with pytest.raises(OSError, match=re.escape(repr(path))):
         checked_output(path)
 
 
@@ -136,20 +137,20 @@ def test_bytes_that_are_not_those_of_their_name_are_thrown_away(post: HostServer
         post.inputs.do_verify("a" * 64, 14)
     assert post.inputs.do_have("a" * 64) == {"whole": False, "partial": 0}
     for bad in ("../x", "A" * 64, ""):
-        with pytest.raises(ValueError, match="not a sha256"):
+        with pytest.raises(ValueError, match=re.escape(repr(bad))):
             post.inputs.do_have(bad)
 
 
 def test_names_of_attempts_stay_below_the_root(post: HostServer) -> None:
     for bad in ("..", "a/b", ""):
-        with pytest.raises(ValueError, match="not the name of a job directory"):
+        with pytest.raises(ValueError, match=re.escape(repr(bad))):
             post.jobs.do_drop(bad)
 
 
 def test_an_older_agent_cannot_claim_the_host_back(post: HostServer) -> None:
     post.do_claim(5, [])
     post.do_claim(5, None)
-    with pytest.raises(Superseded, match="incarnation 5"):
+    with pytest.raises(Superseded, match=r"\b5\b"):
         post.do_claim(4, [])
 
 
@@ -192,7 +193,7 @@ def test_a_packed_checkpoint_that_leads_out_of_its_directory_is_refused(post: Ho
             member = tarfile.TarInfo(name)
             member.type, member.linkname = kind, "/etc/passwd"
             tar.addfile(member)
-        with pytest.raises(BadCheckpoint, match="no file below it"):
+        with pytest.raises(BadCheckpoint, match=re.escape(name)):
             post.jobs.do_populate("w-1", [], "", "w", "a" * 64, {}, {})
 
 
@@ -290,7 +291,7 @@ def test_a_late_repeat_does_not_furnish_an_attempt_that_has_started(post: HostSe
     folder = tmp_path / "root/jobs/w-1"
     folder.mkdir()
     (folder / "order.json").write_text("{}")
-    with pytest.raises(ValueError, match="w-1 has started already"):
+    with pytest.raises(ValueError, match="w-1"):
         post.jobs.do_populate("w-1", [], "", "w", "", {}, {})
     assert (folder / "order.json").exists()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -138,5 +139,5 @@ async def test_a_gateway_uses_the_configuration_with_its_own_key(server: Sshd, t
 @pytest.mark.parametrize("field", [{"address": "box;true"}, {"address": "-v"}, {"user": "$(true)"}, {"user": "a b"}])
 async def test_names_with_shell_syntax_are_refused(server: Sshd, tmp_path: Path, field: dict[str, str]) -> None:
     target = configure(server, tmp_path, "ProxyCommand false %h %r\n")
-    with pytest.raises(HostUnreachable, match="not a valid host or user name"):
+    with pytest.raises(HostUnreachable, match=re.escape(repr(*field.values()))):
         await log_in(replace(target, **field))

@@ -19,6 +19,7 @@ from executors.process import control as process_control
 from executors.process import shim, shim_client
 from executors.process.control import ProcessIdentity
 from executors.process.shim_client import ExitRecord, ShimOrder
+from tests.executors.agents import STUBBORN, UNTIL_GO, WAIT
 
 BOOT = host.boot_id()
 
@@ -48,6 +49,13 @@ class Kept:
     def says(self, text: str) -> None:
         log = self.folder / "stdout.log"
         until(lambda: log.exists() and text in log.read_text())
+
+    def set_lease(self, seconds: float) -> float:
+        """Let the lease end in so many seconds, and return its end."""
+        ends_at_s = shim.boot_s() + seconds
+        shim_client.renew(self.folder, ends_at_s)
+        os.kill(self.identity.pid, signal.SIGCHLD)  # wakes the shim, which otherwise reads the lease once a second
+        return ends_at_s
 
     def ended(self) -> ExitRecord:
         until(lambda: shim_client.exit_record(self.folder) is not None)
@@ -119,18 +127,20 @@ def test_a_program_that_cannot_be_started_is_named_in_the_exit_record(tmp_path: 
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("#!/bin/sh\r\necho\r\n", "ends in a carriage return"),
-        ("#!/usr/bin/env sh\r\necho\r\n", "ends in a carriage return"),
-        ("\ufeff#!/bin/sh\necho\n", "has a byte order mark"),
-        ("#! /no/such/python -u\n", "names /no/such/python, which does not exist"),
+        ("#!/bin/sh\r\necho\r\n", "play"),
+        ("#!/usr/bin/env sh\r\necho\r\n", "play"),
+        ("\ufeff#!/bin/sh\necho\n", "play"),
+        ("#! /no/such/python -u\n", "/no/such/python"),
     ],
 )
 def test_a_script_that_names_no_program_is_not_said_to_be_missing(tmp_path: Path, text: str, said: str) -> None:
     (tmp_path / "play").write_bytes(text.encode())
     (tmp_path / "play").chmod(0o755)
     for name in ("./play", str(tmp_path / "play")):
-        with pytest.raises(process_control.ResultCommandError, match=said):
+        with pytest.raises(process_control.ResultCommandError, match=said) as refused:
             process_control.run_result_command(tmp_path, (name,), 10.0, 100)
+        assert os.strerror(errno.ENOENT) not in str(refused.value)
+        assert os.strerror(errno.ENOEXEC) not in str(refused.value)
     with pytest.raises(FileNotFoundError, match=said):
         shim.check_first_line("play", {"PATH": f"/nowhere:{tmp_path}"})
 
@@ -190,24 +200,36 @@ def test_a_kill_does_not_wait_for_the_grace(keep: Keep) -> None:
 
 
 def test_a_lapsed_lease_ends_the_group_with_nobody_asking(keep: Keep) -> None:
-    code = """
-import signal, time
-signal.signal(15, lambda *_: print('term', flush=True))
-print('up', flush=True)
-while True: time.sleep(1)
-"""
-    kept = keep(code, lease_s=1.2, grace_s=0.4, margin_s=0.2)
-    ends_at = shim.read_lease(str(kept.folder), 0.0)
+    kept = keep(STUBBORN, grace_s=100.0, margin_s=100.0)
+    kept.says("up")
+    ends_at_s = kept.set_lease(100.3)
     record = kept.ended()
     assert (record.signal, record.cause) == (9, "lease")
-    assert "term" in (kept.folder / "stdout.log").read_text()
-    assert record.ended_at_s < ends_at
+    assert record.ended_at_s < ends_at_s
+
+
+def test_a_lease_that_is_about_to_lapse_sends_sigterm_first(keep: Keep) -> None:
+    kept = keep(WAIT, grace_s=100.0, margin_s=100.0)
+    kept.says("up")
+    kept.set_lease(199.0)
+    record = kept.ended()
+    assert (record.signal, record.cause) == (15, "lease")
 
 
 def test_a_renewed_lease_lets_the_program_live_past_the_old_one(keep: Keep) -> None:
-    kept = keep("import time; time.sleep(1.0)", lease_s=0.6, grace_s=0.1, margin_s=0.1)
-    shim_client.renew(kept.folder, shim.boot_s() + 60)
-    assert kept.ended().code == 0
+    lease_s = 0.5
+    while True:
+        first_end_s = shim.boot_s() + lease_s
+        kept = keep(UNTIL_GO, lease_s=lease_s, grace_s=0.0, margin_s=0.0)
+        until(lambda kept=kept: (kept.folder / "pids.json").exists() or not process_control.alive(kept.identity, BOOT))
+        shim_client.renew(kept.folder, shim.boot_s() + 600)
+        if shim.boot_s() < first_end_s - 0.001:
+            break
+        lease_s *= 2  # the renewal came too late to prove anything
+    until(lambda: shim.boot_s() > first_end_s + 0.2)
+    (kept.folder / "go").touch()
+    record = kept.ended()
+    assert (record.code, record.signal, record.cause) == (0, 0, "exited")
 
 
 def test_a_lease_that_lapses_during_a_stop_cuts_the_grace_short(keep: Keep) -> None:
@@ -219,7 +241,7 @@ def test_a_lease_that_lapses_during_a_stop_cuts_the_grace_short(keep: Keep) -> N
     )
     kept.says("up")
     process_control.stop(kept.identity, BOOT)
-    shim_client.renew(kept.folder, shim.boot_s() + 0.3)
+    kept.set_lease(0.0)
     assert kept.ended().cause == "lease"
 
 
@@ -269,16 +291,25 @@ def test_a_guard_that_is_killed_is_replaced_and_the_attempt_goes_on(keep: Keep) 
 
 
 def test_a_lease_ends_an_attempt_though_its_shim_is_frozen(keep: Keep) -> None:
-    kept = keep(parent(own=True), lease_s=1.0, margin_s=0.2, grace_s=0.0)
-    child = child_of(kept)
+    kept = keep(parent(own=True), margin_s=0.0, grace_s=0.0)
+    child, guard = child_of(kept), guard_of(kept)
+    # A guard sleeps until the end of the lease that it has read, so only its replacement sees the shorter lease.
+    shim_client.renew(kept.folder, shim.boot_s() + 1.0)
+    os.kill(guard, signal.SIGKILL)
+
+    def is_replaced() -> bool:
+        return bool(set(shim.find_marked(str(kept.folder), process_control.SHIM_VARIABLE)) - {kept.identity.pid, guard})
+
+    until(lambda: is_replaced() or not process_control.alive(kept.identity, BOOT))
     os.kill(kept.identity.pid, signal.SIGSTOP)
     until(lambda: not there(child) and not process_control.alive(kept.identity, BOOT))
 
 
 def test_a_guard_ends_with_its_shim(keep: Keep) -> None:
-    kept = keep("print('up', flush=True); import time; time.sleep(0.2)")
+    kept = keep(UNTIL_GO)
     kept.says("up")
     guard = guard_of(kept)
+    (kept.folder / "go").touch()
     assert kept.ended().code == 0
     until(lambda: not there(guard))
 
@@ -312,25 +343,24 @@ def test_a_shim_lives_on_when_the_process_that_started_it_is_killed(tmp_path: Pa
 import os, signal, sys
 from pathlib import Path
 from executors.machine import host
-from executors.jobs import shim, shim_client
+from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
-order = shim_client.ShimOrder((sys.executable, "-c", "import time; time.sleep(0.3)"), mark, "/")
+order = shim_client.ShimOrder((sys.executable, "-c", {UNTIL_GO!r}), mark, {str(folder)!r})
 process = shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 600, host.boot_id())
 print(process.pid, process.ticks, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
 """
+    began_s = shim.boot_s()
     dead = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=30, check=False)
     assert dead.returncode == -signal.SIGKILL
     pid, ticks = map(int, dead.stdout.split())
     assert process_control.alive(ProcessIdentity(BOOT, pid, ticks), BOOT)
+    (folder / "go").touch()
     until(lambda: shim_client.exit_record(folder) is not None)
-    assert shim_client.exit_record(folder) == ExitRecord(
-        0,
-        0,
-        "exited",
-        started_at_s=pytest.approx(shim.boot_s(), abs=10),
-        ended_at_s=pytest.approx(shim.boot_s(), abs=10),
-    )
+    record = shim_client.exit_record(folder)
+    assert record is not None
+    assert (record.code, record.signal, record.cause, record.error) == (0, 0, "exited", "")
+    assert began_s <= record.started_at_s <= record.ended_at_s <= shim.boot_s() + 0.001
 
 
 def test_a_lease_lapses_without_the_process_that_started_the_shim(tmp_path: Path) -> None:
@@ -340,11 +370,11 @@ def test_a_lease_lapses_without_the_process_that_started_the_shim(tmp_path: Path
 import os, signal, sys
 from pathlib import Path
 from executors.machine import host
-from executors.jobs import shim, shim_client
+from executors.process import shim, shim_client
 mark = {{"RINGRIFT_JOB_DIR": {str(folder)!r}}}
 program = (sys.executable, "-c", "import time; time.sleep(60)")
-order = shim_client.ShimOrder(program, mark, "/", grace_s=0.2, margin_s=0.1)
-shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 1.0, host.boot_id())
+order = shim_client.ShimOrder(program, mark, "/", grace_s=0.2, margin_s=100.0)
+shim_client.start(Path({str(folder)!r}), order, shim.boot_s() + 100.6, host.boot_id())
 os.kill(os.getpid(), signal.SIGKILL)
 """
     subprocess.run([sys.executable, "-c", code], capture_output=True, timeout=30, check=False)
@@ -365,18 +395,17 @@ def test_another_process_with_the_same_pid_is_never_taken_for_ours() -> None:
 
 def test_a_log_that_grows_too_long_is_halved_and_goes_on(keep: Keep) -> None:
     code = """
-import sys, time
-for i in range(2000): print('x' * 99)
-sys.stdout.flush()
-time.sleep(0.3)
+import os, time
+os.write(1, b'x' * 200_000)
+while not os.path.exists('go'): time.sleep(0.02)
 print('last', flush=True)
-time.sleep(60)
 """
     kept = keep(code, max_log_bytes=50_000)
+    log, older = kept.folder / "stdout.log", kept.folder / "stdout.log.1"
+    until(lambda: older.exists() and log.stat().st_size < 50_000)
+    assert older.stat().st_size == 25_000
+    (kept.folder / "go").touch()
     kept.says("last")
-    until(lambda: (kept.folder / "stdout.log.1").exists())
-    assert (kept.folder / "stdout.log").stat().st_size < 50_000
-    assert (kept.folder / "stdout.log.1").stat().st_size <= 25_000
 
 
 def test_the_lease_file_keeps_its_value_when_it_cannot_be_read(tmp_path: Path) -> None:
@@ -449,7 +478,5 @@ def test_shims_are_told_and_their_end_is_noticed_where_the_kernel_has_no_descrip
 
 
 def test_a_result_command_that_does_not_exist_is_named(tmp_path: Path) -> None:
-    with pytest.raises(
-        process_control.ResultCommandError, match=r"/no/such/program could not be started: .*No such file"
-    ):
+    with pytest.raises(process_control.ResultCommandError, match=f"/no/such/program.*{os.strerror(errno.ENOENT)}"):
         process_control.run_result_command(tmp_path, ("/no/such/program",), 10.0, 100)

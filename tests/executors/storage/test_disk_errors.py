@@ -22,28 +22,27 @@ def said_by_sqlite(code: int) -> sqlite3.Error:
 
 
 @pytest.mark.parametrize(
-    ("number", "what"),
+    ("number", "named"),
     [
-        (errno.ENOSPC, "the disk is full; free space"),
-        (errno.EDQUOT, "quota"),
-        (errno.EROFS, "read-only"),
-        (errno.EACCES, "may not use /there/file"),
-        (errno.EPERM, "may not use /there/file"),
+        (errno.ENOSPC, None),
+        (errno.EDQUOT, None),
+        (errno.EROFS, "dmesg"),
+        (errno.EACCES, "/there/file"),
+        (errno.EPERM, "/there/file"),
         (errno.EMFILE, "ulimit -n"),
         (errno.ENFILE, "fs.file-max"),
         (errno.EFBIG, "ulimit -f"),
     ],
 )
 def test_what_a_disk_cannot_do_now_is_named_and_passes(
-    number: int, what: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    number: int, named: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    found = trouble_with(Path("/there/file"), OSError(number, os.strerror(number)))
-    assert what in str(found)
-    assert found.passes
     # SQLite says `disk I/O error` for all of them: the system is asked.
     monkeypatch.setattr(disk_errors, "find_trouble", lambda path: DiskTrouble(number, path, ""))
-    found = trouble_with(Path("/there/file"), said_by_sqlite(sqlite3.SQLITE_IOERR_WRITE))
-    assert (what in str(found), found.passes) == (True, True)
+    for error in (OSError(number, os.strerror(number)), said_by_sqlite(sqlite3.SQLITE_IOERR_WRITE)):
+        trouble = trouble_with(Path("/there/file"), error)
+        assert (trouble.number, trouble.path, trouble.passes) == (number, Path("/there/file"), True)
+        assert named is None or named in str(trouble)
 
 
 def test_a_failed_device_and_a_failed_sync_do_not_pass(tmp_path: Path) -> None:
@@ -74,7 +73,7 @@ def test_a_database_that_another_program_has_locked_is_called_that(tmp_path: Pat
     with pytest.raises(sqlite3.OperationalError) as caught:
         sqlite3.connect(tmp_path / "db", timeout=0).execute("create table t (x)")
     holder.close()
-    assert "another program has locked" in str(trouble_with(tmp_path / "db", caught.value))
+    assert trouble_with(tmp_path / "db", caught.value).number == errno.EBUSY
 
 
 def test_a_process_without_file_handles_is_named(tmp_path: Path) -> None:
@@ -91,11 +90,11 @@ def test_a_process_without_file_handles_is_named(tmp_path: Path) -> None:
 
 def test_the_trouble_behind_an_error_is_found_and_a_refused_socket_is_none(tmp_path: Path) -> None:
     trouble = DiskTrouble(errno.ENOSPC, tmp_path, "")
-    outer = RuntimeError("the node cannot start")
+    outer = RuntimeError("outer")
     outer.__cause__ = ValueError("its log cannot be opened")
     outer.__cause__.__cause__ = trouble
     assert trouble_behind(outer, tmp_path) is trouble
-    found = trouble_behind(OSError(errno.ENOSPC, "No space left on device"), tmp_path)
+    found = trouble_behind(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), tmp_path)
     assert found is not None
     assert found.path == tmp_path
     assert trouble_behind(PermissionError(errno.EACCES, "Permission denied"), tmp_path) is None

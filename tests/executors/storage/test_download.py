@@ -125,11 +125,11 @@ def test_a_full_disk_keeps_what_fitted_and_the_next_try_goes_on_there(
     def full(self: HashedFile, data: bytes) -> None:
         if self.size_bytes >= 40_000:
             self._file.write(data[:7])  # the system writes what fits before it says that the disk is full
-            raise OSError(errno.ENOSPC, "No space left on device")
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         write(self, data)
 
     source = Bytes()
-    with monkeypatch.context() as patch, pytest.raises(OSError, match="No space left"):
+    with monkeypatch.context() as patch, pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
         patch.setattr(HashedFile, "write", full)
         run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))
     run(tmp_path / "x", lambda one: one.fetch(DIGEST, source))

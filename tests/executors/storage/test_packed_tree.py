@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 import os
+import re
 import tarfile
 from pathlib import Path
 
@@ -75,12 +76,12 @@ def test_the_same_files_give_the_same_bytes_wherever_and_whenever_they_were_writ
 def test_a_link_out_of_the_folder_is_not_packed(project: Path, target: str) -> None:
     (project / "inner").mkdir()
     (project / "out").symlink_to(target)
-    with pytest.raises(BadTree, match=r"out is a link to .*, which is outside of"):
+    with pytest.raises(BadTree, match=re.escape(target)):
         packed(project, "play", "out")
 
 
 def test_what_is_no_file_is_not_packed(project: Path) -> None:
-    with pytest.raises(BadTree, match="not-asked-for is neither"):
+    with pytest.raises(BadTree, match="not-asked-for"):
         packed(project, "not-asked-for")
 
 

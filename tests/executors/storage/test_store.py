@@ -1,7 +1,9 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import random
+import re
 import stat
 from collections.abc import Callable
 from pathlib import Path
@@ -40,7 +42,7 @@ def test_bytes_are_found_again_by_their_digest(tmp_path: Path) -> None:
 def test_a_name_that_is_no_digest_is_refused(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     for name in ("", "../../etc/passwd", "A" * 64, "a" * 63):
-        with pytest.raises(ValueError, match="no sha256"):
+        with pytest.raises(ValueError, match=re.escape(repr(name))):
             blobs.path(name)
 
 
@@ -113,15 +115,15 @@ def test_wrong_bytes_are_refused_and_the_next_holder_is_asked_for_everything(
 
 
 def test_wrong_bytes_from_every_holder_store_nothing(tmp_path: Path, holder: Callable[..., Holder]) -> None:
-    blobs = BlobStore(tmp_path)
-    with pytest.raises(FetchFailed, match="other bytes"):
-        fetch(blobs, holder(DATA[:-1] + b"?").address)
+    blobs, wrong = BlobStore(tmp_path), DATA[:-1] + bytes([DATA[-1] ^ 1])
+    with pytest.raises(FetchFailed, match=hashlib.sha256(wrong).hexdigest()[:12]):
+        fetch(blobs, holder(wrong).address)
     assert not blobs.digests()
     assert not list((tmp_path / "partial").iterdir())
 
 
 def test_a_holder_that_sends_too_much_is_cut_off(tmp_path: Path, holder: Callable[..., Holder]) -> None:
-    with pytest.raises(FetchFailed, match="more than the 300000 bytes"):
+    with pytest.raises(FetchFailed, match=rf"\b{len(DATA)}\b"):
         fetch(BlobStore(tmp_path), holder(grow=10_000_000).address)
 
 
@@ -135,7 +137,7 @@ def test_the_error_says_what_each_holder_answered(tmp_path: Path, holder: Callab
 
 
 def test_no_holder_at_all_is_said_so(tmp_path: Path) -> None:
-    with pytest.raises(FetchFailed, match="no live node holds it"):
+    with pytest.raises(FetchFailed, match=DIGEST):
         fetch(BlobStore(tmp_path))
 
 

@@ -91,7 +91,7 @@ def test_an_upload_that_is_broken_off_leaves_no_parts_in_the_bucket(
             half.set()
             assert go_on.wait(30)
             if how == "failed":
-                raise OSError("the disk is gone")
+                raise OSError("failure")
         return read(file, size)
 
     monkeypatch.setattr(object_store._Source, "read", slow)
@@ -135,7 +135,7 @@ def test_a_prefix_belongs_to_one_cluster(place: Bucket, tmp_path: Path) -> None:
 
     async def go() -> None:
         await S3ObjectStore(place, "c1").put(DIGEST, tmp_path / "source")
-        with pytest.raises(StoreMisconfigured, match=r"belongs to cluster 'c1'.*claim-bucket"):
+        with pytest.raises(StoreMisconfigured, match=r"\bc1\b.*claim-bucket"):
             await S3ObjectStore(place, "c2").delete(DIGEST)
         assert await listed(S3ObjectStore(place, "c1")) == [DIGEST]
 
@@ -194,23 +194,23 @@ def test_credentials_come_from_the_environment_or_a_file(
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "named"),
     [
-        (None, "cannot be read"),
-        ("hush", "no file of credentials"),
-        ("Access key ID,Secret access key\nme,hush\n", r"it needs the lines \[default\], aws_access_key_id = "),
-        ("[default]\naws_access_key_id = me\naws_secret_access_key = “hush”\n", "secret_access_key in quotes"),
-        ("[default]\naws_access_key_id = hush\n", r"has no section \[default\] with"),
-        ("[a]\naws_access_key_id = hush\n[b]\naws_access_key_id = hush\n", "has no section"),
+        (None, "credentials"),
+        ("hush", "aws_access_key_id"),
+        ("Access key ID,Secret access key\nme,hush\n", "aws_access_key_id"),
+        ("[default]\naws_access_key_id = me\naws_secret_access_key = “hush”\n", "aws_secret_access_key"),
+        ("[default]\naws_access_key_id = hush\n", "aws_secret_access_key"),
+        ("[a]\naws_access_key_id = hush\n[b]\naws_access_key_id = hush\n", r"\[default\]"),
     ],
 )
 def test_a_file_of_credentials_that_is_none_is_named_and_not_shown(
-    text: str | None, words: str, tmp_path: Path
+    text: str | None, named: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "credentials"
     if text is not None:
         path.write_text(text)
-    with pytest.raises(StoreMisconfigured, match=words) as caught:
+    with pytest.raises(StoreMisconfigured, match=named) as caught:
         object_store.credentials_in(path)
     assert "hush" not in str(caught.value)
     assert str(path) in str(caught.value)
@@ -228,5 +228,5 @@ def test_a_bucket_is_named_by_its_address(url: str, expected: tuple[str, str]) -
     "url", ["", "https://b/x", "s3://", "s3://B", "s3://user:pass@b", "s3://b/a b", "s3://bk/" + "x" * 100]
 )
 def test_what_names_no_bucket_is_refused(url: str) -> None:
-    with pytest.raises(ValueError, match="must be s3"):
+    with pytest.raises(ValueError, match="s3://"):
         object_store.parse(url)

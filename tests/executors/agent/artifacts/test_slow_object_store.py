@@ -29,7 +29,6 @@ KEY = f"{DIGEST[:2]}/{DIGEST}"
 
 @pytest.fixture
 def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[SlowBucket]:
-    monkeypatch.setattr(object_store, "SILENCE", timedelta(seconds=0.5))
     monkeypatch.setattr(object_store, "RETRY", {"max_retries": 0})
     with slow_bucket() as made:
         yield made
@@ -39,10 +38,17 @@ def store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
     return S3ObjectStore(Bucket("ours", "", bucket.url, credentials=s3.credentials(folder)), "c1")
 
 
+def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
+    """Return a store that gives up after half a second of silence."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(object_store, "SILENCE", timedelta(seconds=0.5))
+        return store(bucket, folder)
+
+
 def test_a_download_takes_as_long_as_it_takes_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
     bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s, over twice the silence that is borne
-    assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
+    assert asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
     assert (tmp_path / "target").read_bytes() == DATA
     # A busy machine may be silent for that long once; a bound on the length would break it off again and again.
     assert sum(one.startswith("GET bytes") for one in bucket.asked) <= 1
@@ -67,7 +73,7 @@ def test_a_store_that_falls_silent_is_given_up_and_the_next_download_goes_on(
     bucket.silent_after = 0
     target.write_bytes(DATA[:1_000_000])
     with pytest.raises(StoreError):
-        asyncio.run(brought(store(bucket, tmp_path), DIGEST, target, len(DATA)))
+        asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, target, len(DATA)))
     assert target.read_bytes() == DATA[:1_000_000]
     bucket.silent_after = None
     assert asyncio.run(brought(store(bucket, tmp_path), DIGEST, target, len(DATA)))
@@ -110,7 +116,7 @@ async def test_a_fetch_from_the_bucket_goes_on_with_what_an_earlier_one_brought(
     blobs = BlobStore(tmp_path / "files")
 
     async with httpx.AsyncClient(trust_env=False) as http:
-        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
+        transfers = Transfers(blobs, http, peer="n1", object_store=impatient_store(bucket, tmp_path))
         bucket.silent_after = 600_000
         bucket.step_bytes = 300_000
         partial = blobs.partial / f"fetch-{DIGEST}"
@@ -119,6 +125,8 @@ async def test_a_fetch_from_the_bucket_goes_on_with_what_an_earlier_one_brought(
             with pytest.raises(FetchFailed):
                 await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         bucket.silent_after = None
+        assert not transfers.wrong
+        transfers = Transfers(blobs, http, peer="n1", object_store=store(bucket, tmp_path))
         path = await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         assert path.read_bytes() == DATA
         assert bucket.asked[-1].startswith("GET bytes=")
@@ -183,10 +191,10 @@ def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
     asyncio.run(ours.put(DIGEST, tmp_path / "source"))
     assert bucket.objects[KEY] == DATA
     place = Bucket("ours", "", bucket.url, credentials=tmp_path / "credentials")
-    with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c1'"):
+    with pytest.raises(StoreMisconfigured, match=r"\bc1\b"):
         asyncio.run(S3ObjectStore(place, "c2").delete(DIGEST))
 
     # Where both signed at the same moment, the last one owns the prefix; the other learns it before it deletes.
     bucket.objects["ringrift-cluster"] = b"c2"
-    with pytest.raises(StoreMisconfigured, match="belongs to cluster 'c2'"):
+    with pytest.raises(StoreMisconfigured, match=r"\bc2\b"):
         asyncio.run(ours.check_owner())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -22,7 +23,7 @@ def start(tmp_path: Path) -> Iterator[Starts]:
     made: list[GameProgram] = []
     (tmp_path / "model").write_text("none")
 
-    def one(program: Template | str, **options: float) -> GameProgram:
+    def one(program: Template | str, **options: Any) -> GameProgram:
         if isinstance(program, str):
             path = tmp_path / f"{len(made)}.py"
             path.write_text(program)
@@ -48,8 +49,10 @@ def test_a_model_answers_until_it_is_the_persons_turn_and_the_game_is_over(tmp_p
 
 
 def test_a_program_that_nobody_asks_ends_and_leaves_nothing(tmp_path: Path, start: Starts) -> None:
-    program = start(sticks.program(tmp_path), idle_s=0.5)
+    now_s = 0.0
+    program = start(sticks.program(tmp_path), clock=lambda: now_s)
     assert program.play([], 1)
+    now_s = engine_process.IDLE_S + 1
     program.wait()
     assert not program.runs
     assert not (tmp_path / "0").exists()
@@ -60,11 +63,11 @@ def test_a_program_that_nobody_asks_ends_and_leaves_nothing(tmp_path: Path, star
 @pytest.mark.parametrize(
     ("program", "why"),
     [
-        ("raise ValueError('the net has no such layer')", "the net has no such layer"),
-        ("input(); print('loading')", "no answer to a position.*loading"),
-        ('input(); print(\'{"board": ["."], "moves": {"a": []}}\')', "whose turn"),
-        ('input(); print(\'{"board": ["."], "player": 1, "moves": {"a": []}}\')', "not among"),
-        ("pass", "ended by itself"),
+        ("raise ValueError('layer-marker')", "layer-marker"),
+        ("input(); print('loading')", "loading"),
+        ('input(); print(\'{"board": ["."], "moves": {"a": []}}\')', "player"),
+        ('input(); print(\'{"board": ["."], "player": 1, "moves": {"a": []}, "choice": "zz"}\')', "zz"),
+        ("pass", r"\d+ s"),
         ("import sys; input(); sys.stdout.write('x' * (1 << 21)); input()", "1 MiB"),
     ],
 )
@@ -76,9 +79,9 @@ def test_a_program_that_does_not_answer_is_ended_and_says_why(start: Starts, pro
 
 
 def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine_process, "ANSWER_S", 0.3)
+    monkeypatch.setattr(engine_process, "ANSWER_S", 0.0)
     program = start("import signal; signal.pause()")
-    with pytest.raises(NoTurn, match="did not answer"):
+    with pytest.raises(NoTurn, match=r"\b0 s"):
         program.play([], 1)
     program.wait()
 

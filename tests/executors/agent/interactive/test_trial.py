@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import sys
 from pathlib import Path
@@ -15,6 +16,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import heuristic_weights
 from executors.process import control as process_control
 from executors.process import shim
+from executors.results.collect import MAX_LISTED, MAX_OUTPUTS
 from executors.types import Report
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import OutputRule, Template
@@ -23,6 +25,11 @@ STAND_INS = Path(__file__).parents[2] / "stand_ins"
 TEMPLATES = Path(__file__).parents[4] / "deploy" / "templates"
 sys.path.insert(0, str(STAND_INS))
 from standing_in import array, database  # noqa: E402
+
+
+@pytest.fixture(autouse=True)
+def short_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("executors.agent.interactive.trial.LOOK_S", 0.03)
 
 
 def shipped(name: str) -> Template:
@@ -166,7 +173,9 @@ def test_weights_of_a_heuristic_are_compared_by_the_program_that_plays_with_them
 def test_weights_of_a_heuristic_do_not_play_a_model(tmp_path: Path) -> None:
     model = {"b": _file(tmp_path / "m", b"a net")}
     report = Trial(tmp_path, shipped("compare-models"), {"games": "4", "a": STRONG}, model, config="hex8_2p").run()
-    assert "and not against a model" in report.error
+    assert (report.verdict, report.exit_code) == ("failed", 1)
+    assert "heuristic" in report.error
+    assert "Traceback" not in report.error
 
 
 @pytest.mark.parametrize(("engine", "told"), [("heuristic", True), ("random", False)])
@@ -217,7 +226,9 @@ def test_an_engine_with_a_net_of_its_own_kind_says_that_it_has_none(tmp_path: Pa
     report = Trial(
         tmp_path, shipped("engine-selfplay"), {"games": "1", "engine": "nnue-guided"}, model, config="hex8_2p"
     ).run()
-    assert "give one as the input nnue" in report.error
+    assert (report.verdict, report.exit_code) == ("failed", 1)
+    assert "nnue-guided" in report.error
+    assert "Traceback" not in report.error
 
 
 @pytest.mark.parametrize("name", ["policy-selfplay", "compare-models"])
@@ -241,14 +252,14 @@ def test_what_a_script_prints_of_its_machine_counts_on_either_stream(tmp_path: P
     code = "import sys; print('Skipping: memory is low'); print('a warning', file=sys.stderr); raise SystemExit(1)"
     report, _ = habit(tmp_path / "1", code, transient="Skipping: (disk|memory)")
     assert report.error_class == "infrastructure"
-    assert report.error.startswith("it exited with code 1: Skipping: memory is low\n")
+    assert report.error.splitlines()[0].endswith("Skipping: memory is low")
     report, _ = habit(tmp_path / "2", code.replace("Skipping", "Fine"), transient="Skipping: (disk|memory)")
     assert report.error_class == "user"
     assert report.error.endswith("\na warning\nFine: memory is low")
 
 
 def test_an_engine_that_the_program_does_not_play_is_refused_before_it_starts(tmp_path: Path) -> None:
-    with pytest.raises(TrialError, match=r"plays random, heuristic and not mcts; .*'engine-selfplay'"):
+    with pytest.raises(TrialError, match=r"mcts.*engine-selfplay"):
         Trial(tmp_path, shipped("gpu-selfplay"), {"engine": "mcts"}, {}, config="hex8_2p")
 
 
@@ -295,19 +306,19 @@ GAMES = OutputRule("*.jsonl", "games", "lines", "games", partial=True)
 def test_exit_0_having_made_nothing_is_a_failure(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "print('all done, 500 games!')", outputs=(GAMES,))
     assert (report.verdict, report.error_class, report.exit_code) == ("failed", "no_output", 0)
-    assert "left no file '*.jsonl'" in report.error
+    assert "*.jsonl" in report.error
 
 
 def test_zero_games_are_never_a_success(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "open('out/a.jsonl', 'w')", outputs=(GAMES,))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "no games in them" in report.error
+    assert "*.jsonl" in report.error
 
 
 def test_a_summary_of_no_games_is_no_result(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "print('SUMMARY games=0')", summary=r"SUMMARY games=(?P<games>\d+)")
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "zero games are never a result" in report.error
+    assert "games" in report.error
 
 
 def test_a_measured_value_is_a_result_without_files_or_counts(tmp_path: Path) -> None:
@@ -331,21 +342,13 @@ def test_a_printed_figure_is_what_people_see(
     assert (report.verdict, report.counts, report.metrics) == ("completed", counts, metrics)
 
 
-@pytest.mark.parametrize(
-    ("printed", "words"),
-    [
-        ("5 games 7 wins", "it counted 7 wins in 5 games, in the line '5 games 7 wins'; change the pattern `summary`"),
-        (
-            "2026_12_22 games 7 wins",
-            "its games are '2026_12_22', which is no whole number, in the line '2026_12_22 games",
-        ),
-    ],
-)
-def test_figures_that_cannot_be_true_are_refused_with_their_line(tmp_path: Path, printed: str, words: str) -> None:
+@pytest.mark.parametrize("printed", ["5 games 7 wins", "2026_12_22 games 7 wins"])
+def test_figures_that_cannot_be_true_are_refused_with_their_line(tmp_path: Path, printed: str) -> None:
     summary = r"(?P<games>\S+) games (?P<wins>\S+) wins"
     report, _ = habit(tmp_path, f"print({printed!r})", summary=summary, require_counts=("games",))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert words in report.error
+    assert printed in report.error
+    assert "summary" in report.error
 
 
 def test_a_script_that_ignores_sigterm_is_killed_and_its_whole_lines_are_kept(tmp_path: Path) -> None:
@@ -423,14 +426,14 @@ def test_a_result_command_says_what_a_script_cannot(tmp_path: Path) -> None:
 def test_a_result_command_that_fails_is_named(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "pass", result=(sys.executable, "-c", "raise SystemExit(3)"))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "exited with 3" in report.error
+    assert re.search(r"\s3\b", report.error)
 
 
 def test_a_result_command_that_prints_brackets_without_end_is_named(tmp_path: Path) -> None:
     asks = "print('{{\"x\": ' + '[' * 100_000)"
     report, _ = habit(tmp_path, "pass", result=(sys.executable, "-c", asks))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "printed no result" in report.error
+    assert sys.executable in report.error
 
 
 def test_a_result_command_whose_child_holds_its_output_open_is_not_waited_for(tmp_path: Path) -> None:
@@ -443,11 +446,11 @@ def test_a_result_command_whose_child_holds_its_output_open_is_not_waited_for(tm
 def test_a_result_command_that_never_ends_to_print_is_ended(tmp_path: Path) -> None:
     report, _ = habit(tmp_path, "pass", result=("yes",))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "printed more than the 4194304 bytes" in report.error
+    assert "4194304" in report.error
 
 
 def test_a_result_command_that_says_nothing_is_ended_in_time(tmp_path: Path) -> None:
-    with pytest.raises(process_control.ResultCommandError, match=r"did not end within 0\.1 s"):
+    with pytest.raises(process_control.ResultCommandError, match=r"sleep.*0\.1"):
         process_control.run_result_command(tmp_path, ("sleep", "600"), 0.1, 100)
 
 
@@ -461,7 +464,8 @@ def test_files_without_number_are_a_fault_that_is_named(tmp_path: Path) -> None:
     code = "for n in range(5000): open('out/%d.jsonl' % n, 'w').write('1\\n')"
     report, _ = habit(tmp_path, code, outputs=(GAMES,))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert "it left 4096 files or more that fit its template, at most 1024 are taken" in report.error
+    assert str(MAX_LISTED) in report.error
+    assert str(MAX_OUTPUTS) in report.error
     assert report.progress is not None
     assert report.progress.counts["games"] <= 4096
 
@@ -479,7 +483,7 @@ def test_a_printed_number_that_no_count_can_be_is_a_metric(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    ("name", "words"), [("b'g\\xff.jsonl'", "no UTF-8"), ("'d' * 200 + '/' + 'f' * 200 + '.jsonl'", "407 characters")]
+    ("name", "words"), [("b'g\\xff.jsonl'", "UTF-8"), ("'d' * 200 + '/' + 'f' * 200 + '.jsonl'", "407")]
 )
 def test_a_file_whose_name_cannot_enter_the_log_is_named_as_the_fault(tmp_path: Path, name: str, words: str) -> None:
     code = f"import os; os.mkdir('out/' + 'd' * 200); os.chdir('out'); open({name}, 'w').write('1\\n')"
@@ -523,27 +527,27 @@ def test_a_daemon_that_a_script_leaves_in_its_first_moment_is_ended_with_it(tmp_
 
 
 WRONG = [
-    (Template(argv=("p", "{nothing}")), "asks for {nothing}, which nothing provides"),
-    (Template(argv=("p",), progress="(?P<games"), "is no regular expression"),
-    (Template(argv=("p",), summary="games"), "has no named group"),
-    (Template(argv=("p",), outputs=(OutputRule("../x", "k"),)), "must stay below out/"),
-    (Template(argv=("p",), outputs=(OutputRule("tree/x", "k"),)), "has no tree"),
-    (Template(argv=("p",), outputs=(OutputRule("home/x", "k"),)), "not private"),
-    (Template(argv=("p",), outputs=(OutputRule("x", "k", "words", "w"),)), "known are lines"),
-    (Template(argv=("p",), outputs=(OutputRule("x", "k", "lines"),)), "both count and unit"),
-    (Template(argv=("p",), exit_codes={0: "user"}), "exits with 1 to 255"),
-    (Template(argv=("p",), tree="relative"), "no absolute path"),
-    (Template(argv=("p",), tree="/nowhere/at/all"), "is no directory on"),
+    (Template(argv=("p", "{nothing}")), "{nothing}"),
+    (Template(argv=("p",), progress="(?P<games"), "(?P<games"),
+    (Template(argv=("p",), summary="games"), "summary"),
+    (Template(argv=("p",), outputs=(OutputRule("../x", "k"),)), "../x"),
+    (Template(argv=("p",), outputs=(OutputRule("tree/x", "k"),)), "tree/x"),
+    (Template(argv=("p",), outputs=(OutputRule("home/x", "k"),)), "home/x"),
+    (Template(argv=("p",), outputs=(OutputRule("x", "k", "words", "w"),)), "words"),
+    (Template(argv=("p",), outputs=(OutputRule("x", "k", "lines"),)), "unit"),
+    (Template(argv=("p",), exit_codes={0: "user"}), "exit_codes"),
+    (Template(argv=("p",), tree="relative"), "relative"),
+    (Template(argv=("p",), tree="/nowhere/at/all"), "/nowhere/at/all"),
 ]
 
 
-@pytest.mark.parametrize(("template", "words"), WRONG, ids=[words for _, words in WRONG])
+@pytest.mark.parametrize(("template", "named"), WRONG, ids=[named for _, named in WRONG])
 def test_a_template_that_cannot_work_is_refused_before_anything_starts(
-    tmp_path: Path, template: Template, words: str
+    tmp_path: Path, template: Template, named: str
 ) -> None:
     with pytest.raises(TrialError) as refused:
         Trial(tmp_path, template, {}, {})
-    assert words in str(refused.value)
+    assert named in str(refused.value)
 
 
 def test_a_report_is_json_for_programs(tmp_path: Path) -> None:

@@ -63,7 +63,7 @@ open("result.json", "w").write(json.dumps({"metrics": {"told": json.dumps(told, 
 
 FAILING = [
     ("import sys; print('no such file', file=sys.stderr); sys.exit(1)", "user", "no such file"),
-    ("import os; os.killpg(0, 15)", "user", "SIGTERM), which the cluster did not send"),
+    ("import os; os.killpg(0, 15)", "user", "SIGTERM"),
     ("pass", "no_output", "result.json"),
     ("raise MemoryError('big')", "oom", "MemoryError"),
 ]
@@ -84,7 +84,7 @@ async def test_a_failure_is_reported_with_its_class_and_last_words(
 
 @pytest.mark.parametrize(
     ("template", "words"),
-    [("bad", "{missing}"), ("absent", "could not be started")],
+    [("bad", "{missing}"), ("absent", "/no/such/program")],
 )
 async def test_a_job_that_cannot_start_says_why(tmp_path: Path, template: str, words: str) -> None:
     async with node(tmp_path) as one:
@@ -169,7 +169,7 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
 
     def full(_: StateDb, job: str, fence: int, process: process_control.ProcessIdentity) -> None:
         started.append(process)
-        raise StateDbError("the state database cannot be written: disk full; look at the disk")
+        raise StateDbError("disk-marker")
 
     monkeypatch.setattr(StateDb, "handle", full)
 
@@ -185,14 +185,14 @@ async def test_a_start_that_cannot_be_recorded_leaves_no_process_behind(
         await eventually(lambda: not strays_of(tmp_path))
         assert not process_control.alive(started[0], host.boot_id())
         assert told[0].error_class == "infrastructure"
-        assert "could not be recorded" in told[0].error
+        assert "disk-marker" in told[0].error
 
 
 async def test_a_job_whose_start_cannot_be_announced_to_the_disk_fails_with_the_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: object) -> None:
-        raise StateDbError("the state database cannot be written: disk full; look at the disk")
+        raise StateDbError("disk-marker")
 
     monkeypatch.setattr(StateDb, "intend", full)
 
@@ -201,7 +201,7 @@ async def test_a_job_whose_start_cannot_be_announced_to_the_disk_fails_with_the_
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
-        assert failed.error.startswith("its start could not be recorded: the state database cannot be written")
+        assert "disk-marker" in failed.error
 
 
 async def test_a_shim_that_cannot_write_how_the_program_ended_says_why(tmp_path: Path) -> None:
@@ -210,4 +210,4 @@ async def test_a_shim_that_cannot_write_how_the_program_ended_says_why(tmp_path:
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         failed = one.cluster.state.jobs[job.job]
         assert failed.error_class == "infrastructure"
-        assert failed.error.startswith("its shim failed: IsADirectoryError")
+        assert "IsADirectoryError" in failed.error

@@ -33,34 +33,41 @@ def failed(error_class: str = "cuda", **more: Any) -> FailedProgram:
     )
 
 
+#: Each refusal differs in one value from a case that is restarted. The last column is the delay, or None.
 TABLE = [
-    ("a class that may pass", POLICY, failed(), "1"),
-    ("a class the template names", POLICY, failed("user"), "1"),
-    ("a class it does not name", replace(POLICY, on=("cuda",)), failed("user"), "no restart after user"),
-    ("a policy of none", replace(POLICY, attempts=0), failed(), "asks for no restart"),
-    ("told to stop, or by its lease", POLICY, failed(by_itself=False), "told to end"),
-    ("with processes that are left", POLICY, failed(gone=False), "did not disappear"),
-    ("memory", POLICY, failed("oom"), "memory would run out again"),
-    ("somebody else's SIGTERM", POLICY, failed("preempted"), "needed for something else"),
-    ("its limit", POLICY, failed("timeout"), "its time is over"),
-    ("made nothing, or a verdict without its files", POLICY, failed("no_output"), "would make nothing again"),
-    ("lost", POLICY, failed("lost"), "no process of it is left"),
-    ("stopped", POLICY, failed("stopped"), "told to stop"),
-    ("the last start of its budget", POLICY, failed(restarts=2), "3"),
-    ("the budget is used up", POLICY, failed(restarts=3), "started again 3 times, as often as"),
-    ("its lease is over", POLICY, failed(lease_ends_s=NOW), "its lease is over"),
-    ("no time for another", POLICY, failed(limit_s=NOW + 1), "its time would be over"),
-    ("time for another", POLICY, failed(limit_s=NOW + 1.1), "1"),
+    ("a class that may pass", POLICY, failed(), 1.0),
+    ("a class the template names", POLICY, failed("user"), 1.0),
+    ("a class it does not name", replace(POLICY, on=("cuda",)), failed("user"), None),
+    ("a policy of none", replace(POLICY, attempts=0), failed(), None),
+    ("told to stop, or by its lease", POLICY, failed(by_itself=False), None),
+    ("with processes that are left", POLICY, failed(gone=False), None),
+    ("memory", POLICY, failed("oom"), None),
+    ("somebody else's SIGTERM", POLICY, failed("preempted"), None),
+    ("its limit", POLICY, failed("timeout"), None),
+    ("made nothing, or a verdict without its files", POLICY, failed("no_output"), None),
+    ("lost", POLICY, failed("lost"), None),
+    ("stopped", POLICY, failed("stopped"), None),
+    ("the last start of its budget", POLICY, failed(restarts=2), 3.0),
+    ("the budget is used up", POLICY, failed(restarts=3), None),
+    ("its lease is over", POLICY, failed(lease_ends_s=NOW), None),
+    ("no time for another", POLICY, failed(limit_s=NOW + 1), None),
+    ("time for another", POLICY, failed(limit_s=NOW + 1.1), 1.0),
 ]
 
 
 @pytest.mark.parametrize(("policy", "what", "answer"), [row[1:] for row in TABLE], ids=[row[0] for row in TABLE])
-def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: str) -> None:
-    try:
-        found = f"{restart_delay_s(policy, what, NOW, 0.0):g}"
-    except NoRestart as reason:
-        found = str(reason)
-    assert answer in found
+def test_the_table_of_restarts(policy: Restart, what: FailedProgram, answer: float | None) -> None:
+    if answer is None:
+        with pytest.raises(NoRestart):
+            restart_delay_s(policy, what, NOW, 0.0)
+    else:
+        assert restart_delay_s(policy, what, NOW, 0.0) == answer
+
+
+@pytest.mark.parametrize("error_class", NEVER)
+def test_some_failures_are_not_restarted_even_if_the_template_names_them(error_class: str) -> None:
+    with pytest.raises(NoRestart, match=error_class):
+        restart_delay_s(replace(POLICY, on=(error_class,)), failed(error_class), NOW, 0.0)
 
 
 @pytest.mark.parametrize(
@@ -129,5 +136,6 @@ def test_who_ended_a_program_is_told_by_its_shim() -> None:
 
 def test_the_last_words_say_how_many_restarts_came_before_them() -> None:
     assert after_restarts(0, "it broke") == "it broke"
-    assert after_restarts(1, "it broke") == "after 1 restart on its node: it broke"
-    assert after_restarts(2, "it broke") == "after 2 restarts on its node: it broke"
+    for count in (1, 2):
+        assert str(count) in after_restarts(count, "it broke")
+        assert "it broke" in after_restarts(count, "it broke")

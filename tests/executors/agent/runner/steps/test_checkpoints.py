@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import tarfile
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -95,7 +96,7 @@ def test_an_archive_that_reaches_out_of_its_folder_is_refused_and_changes_nothin
     bad = tmp_path / "bad"
     bad.write_bytes(data.getvalue())
     here = made(tmp_path / "a", net="weights")
-    with pytest.raises(BadCheckpoint, match="no file below it"):
+    with pytest.raises(BadCheckpoint, match=re.escape(name)):
         here.unpack(bad, "d")
     bad.write_bytes(b"no archive")
     with pytest.raises(BadCheckpoint):

@@ -65,7 +65,8 @@ def test_a_corrupted_input_is_refused_before_anything_starts(tmp_path: Path) -> 
             await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
             row = one.cluster.state.jobs[job.job]
             assert row.error_class == "infrastructure"
-            assert "other bytes" in row.error
+            assert digest in row.error
+            assert len(holder.ranges) == 1
             assert one.agent.status().started == 0
             assert one.agent.context.blobs.path(digest) is None
 
@@ -81,4 +82,4 @@ async def test_an_input_name_cannot_lead_out_of_its_folder(tmp_path: Path) -> No
         one.cluster.must(RegisterArtifact(digest, 1, "model", "hex8_2p", "n1"))
         job = one.granted(program(GAMES), inputs=[Input("a/../../../x", digest)])
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
-        assert "no path below inputs/" in one.cluster.state.jobs[job.job].error
+        assert "a/../../../x" in one.cluster.state.jobs[job.job].error

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import dataclasses
 import os
 import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
+from executors.agent.reconcile import AgentView, view_of
+from executors.agent.runner.restart_policy import after_restarts
 from executors.jobs.logs import Logs
 from executors.machine import host
 from executors.process import control as process_control
@@ -22,10 +22,10 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.work import WorkStatus
 from statemachine.settings.templates import Restart
 from statemachine.types import Needs
-from tests.executors.agents import OPTIONS, WAIT, Node, node, program
+from tests.executors.agents import WAIT, Node, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import QUICK, eventually
-from tests.executors.restarting import FLAKY, LATER, SOON, place, restarting, starts
+from tests.executors.memory import eventually
+from tests.executors.restarting import FLAKY, LATER, SOON, end_wait, place, restarting, starts
 
 
 async def test_a_program_that_fails_twice_and_then_does_well_is_one_job_that_counts_once(tmp_path: Path) -> None:
@@ -64,7 +64,8 @@ async def test_a_program_that_never_does_well_is_reported_once_with_the_evidence
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
-        assert row.error.startswith("after 2 restarts on its node: it exited with code 1")
+        assert after_restarts(2, "") in row.error
+        assert row.exit_code == 1
         assert "start 3 was in vain" in row.error
         assert len(starts(tmp_path)) == 3
         assert (one.cluster.work("w").attempts, one.cluster.work("w").failed_on) == (1, ("n1",))
@@ -137,7 +138,7 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
         await eventually(lambda: restarting(one))
         one.cluster.must(DrainGpu("n1", "GPU-0", True, "xid 79"))
         await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
-        assert "its GPU GPU-0 gets no new work" in one.cluster.state.jobs["w.1"].error
+        assert "GPU-0" in one.cluster.state.jobs["w.1"].error
 
 
 def fail_others(one: Node, job: Job) -> None:
@@ -150,30 +151,31 @@ def fail_others(one: Node, job: Job) -> None:
 
 ENDS = [
     ("a stop", lambda one, job: one.cluster.must(StopJob(job.job, job.fence, "make room")), "make room"),
-    ("a drain", lambda one, job: one.cluster.must(DrainPeer("n1", True, "maintenance")), "drained"),
-    ("a node that is held back", fail_others, "held back"),
+    ("a drain", lambda one, job: one.cluster.must(DrainPeer("n1", True, "maintenance")), None),
+    ("a node that is held back", fail_others, None),
     ("a cancelled item", lambda one, job: one.cluster.must(CancelWork("w", "not needed")), "not needed"),
     (
         "an agent that stops its jobs",
-        lambda one, job: one.agent.runners.stop_all("the node is stopping"),
-        "is stopping",
+        lambda one, job: one.agent.runners.stop_all("stop-marker"),
+        "stop-marker",
     ),
 ]
 
 
-@pytest.mark.parametrize(("end", "words"), [row[1:] for row in ENDS], ids=[row[0] for row in ENDS])
+@pytest.mark.parametrize(("end", "reason"), [row[1:] for row in ENDS], ids=[row[0] for row in ENDS])
 async def test_the_end_of_a_wait_is_the_report_of_the_failure_that_was_waited_for(
-    tmp_path: Path, end: Any, words: str
+    tmp_path: Path, end: Any, reason: str | None
 ) -> None:
     async with node(tmp_path) as one:
         job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
         end(one, job)
+        reason = reason or view_of(one.cluster.state, "n1").closed
         await eventually(lambda: one.cluster.state.jobs[job.job].actual is Actual.FAILED)
         row = one.cluster.state.jobs[job.job]
         assert row.error_class == "cuda"
-        assert "it was not started again (" in row.error
-        assert words in row.error
+        assert reason
+        assert reason in row.error
         assert "start 1 was in vain" in row.error
         assert len(starts(tmp_path)) == 1
         await eventually(lambda: not one.agent.runners)
@@ -192,40 +194,37 @@ async def test_a_job_that_is_given_away_while_it_waits_is_forgotten(tmp_path: Pa
 
 
 async def test_a_lease_that_lapses_while_it_waits_ends_the_wait(tmp_path: Path) -> None:
-    short = replace(QUICK, lease_ms={"default": 5_200}, grace_ms=100)
-    soon = Restart(attempts=2, on=("cuda",), delay_ms=1_500, cap_ms=1_500, jitter_percent=0)
-    narrow = dataclasses.replace(OPTIONS, margin_s=4.7)
-
-    async with node(tmp_path, timing=short, options=narrow) as one:
-        place(one, tmp_path, 2, soon)
+    async with node(tmp_path) as one:
+        job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
         one.cluster.cut = True
+        await eventually(lambda: one.cluster.refused)
+        assert one.agent.status().waiting == 1
+        one.agent.context.heard_s -= job.lease_ms / 1000  # as if the cluster had been silent for a whole lease
         await eventually(lambda: one.agent.status().waiting == 0)
         assert one.agent.status().reporting == 1
         one.cluster.cut = False
         await eventually(lambda: one.cluster.state.jobs["w.1"].actual is Actual.FAILED)
-        assert "its lease is over" in one.cluster.state.jobs["w.1"].error
+        assert one.cluster.state.jobs["w.1"].error_class == "cuda"
         assert len(starts(tmp_path)) == 1
 
 
 async def test_a_restart_asks_the_log_first_though_the_nodes_view_still_shows_the_job(tmp_path: Path) -> None:
-    soon = Restart(attempts=2, on=("cuda",), delay_ms=300, cap_ms=300, jitter_percent=0)
-
     async with node(tmp_path) as one:
-        job = place(one, tmp_path, 2, soon)
+        job = place(one, tmp_path, 2, LATER)
         await eventually(lambda: restarting(one))
         read, old = one.cluster.read, await one.cluster.read(lambda state: None)
         stale = {}
 
         async def behind(query: Any) -> Any:
-            if "view" not in stale:
-                stale["view"] = await read(query)
-            return stale["view"]
+            answer = await read(query)
+            return stale.setdefault("view", answer) if isinstance(answer.value, AgentView) else answer
 
         one.cluster.read = behind
         await eventually(lambda: "view" in stale)
         assert old.index <= stale["view"].index
         one.cluster.must(FailJob(job.job, job.fence, "infrastructure", "said by somebody else"))
+        end_wait(one)
         await eventually(lambda: one.agent.status().waiting == 0)
         await eventually(lambda: one.agent.status().preparing == 0)
         one.cluster.read = read
