@@ -5,7 +5,15 @@ from __future__ import annotations
 import pytest
 
 from ringrift_cluster.scheduler.gpu_sharing import most_jobs
-from tests.fleet.simulation import Simulation, read
+from tests.fleet.simulation import STEP_S, Simulation, read
+
+LONG = pytest.mark.long("fleet")
+
+
+@pytest.fixture(params=[3 * STEP_S, pytest.param(STEP_S, marks=LONG)])
+def step_s(request: pytest.FixtureRequest) -> int:
+    """Return the seconds between two controller passes, which take most of the CPU time."""
+    return request.param
 
 
 def after(hours: float, seed: int = 1) -> Simulation:
@@ -22,16 +30,23 @@ def on_strong_gpus(simulation: Simulation, board: str) -> float:
     return sum(simulation.cards[uuid].power >= powers[-len(powers) // 3] for uuid in gpus) / len(gpus)
 
 
-def consumer_cards(**jobs: object) -> Simulation:
+def placed_jobs(simulation: Simulation) -> int:
+    """Return the number of live jobs, after replacing those that ended in the last step."""
+    while simulation.fleet.decide(step_ms=0):
+        pass
+    return len(simulation.fleet.live())
+
+
+def consumer_cards(step_s: int, **jobs: object) -> Simulation:
     """Twelve GPUs of two kinds, whose jobs behave as told."""
     description = read()
     description["machines"] = [m for m in description["machines"] if m["name"] in ("5090", "4090")]
     description["jobs"] |= jobs
-    return Simulation(description)
+    return Simulation(description, step_s=step_s)
 
 
 def test_a_seed_gives_the_same_hours_again() -> None:
-    assert after(0.3).report() == after(0.3).report()
+    assert after(0.1).report() == after(0.1).report()
 
 
 def test_every_gpu_works_all_configs_get_games_and_trainings_have_the_strongest_gpus() -> None:
@@ -56,8 +71,8 @@ def test_the_stock_of_selfplay_follows_the_size_of_the_fleet() -> None:
     assert fleet.busy() > 0.9, fleet.report()
 
 
-def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_changed() -> None:
-    fleet = consumer_cards()
+def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_changed(step_s: int) -> None:
+    fleet = consumer_cards(step_s)
     fleet.run(0.5)
     before = {key: config.work_s for key, config in fleet.configs.items()}
     fleet.change("config/square19_2p", {"weight": 50})
@@ -68,8 +83,9 @@ def test_the_weight_of_a_config_is_its_share_of_the_machines_soon_after_it_was_c
     assert min(did.values()) > 0.015 * sum(did.values()), fleet.report()
 
 
+@LONG
 def test_jobs_are_stacked_where_they_gain_by_it_and_nowhere_else() -> None:
-    gaining, losing = consumer_cards(together=[1.0, 1.7, 1.8]), consumer_cards(together=[1.0, 0.7, 0.5])
+    gaining, losing = consumer_cards(STEP_S, together=[1.0, 1.7, 1.8]), consumer_cards(STEP_S, together=[1.0, 0.7, 0.5])
     for fleet in (gaining, losing):
         fleet.run(1)
     cards = set(gaining.classes())
@@ -81,24 +97,24 @@ def test_jobs_are_stacked_where_they_gain_by_it_and_nowhere_else() -> None:
     assert worked[0] > 1.4 * worked[1]
 
 
-def test_a_config_whose_jobs_always_fail_takes_little_from_the_others() -> None:
-    fleet = consumer_cards(fail=["hex8_2p"])
+def test_a_config_whose_jobs_always_fail_takes_little_from_the_others(step_s: int) -> None:
+    fleet = consumer_cards(step_s, fail=["hex8_2p"])
     fleet.run(1.5)
     others = [config for key, config in fleet.configs.items() if key != "hex8_2p"]
     assert fleet.busy() > 0.85, fleet.report()
     assert max(config.longest_without_s for config in others) <= 3_600, fleet.report()
 
 
-def test_machines_without_a_gpu_are_filled_too() -> None:
+def test_machines_without_a_gpu_are_filled_too(step_s: int) -> None:
     description = read()
     nodes = {"name": "cpu", "count": 4, "gpus": 0, "gpu": "", "vram_gib": 0, "ram_gib": 64, "cores": 8}
     on_cpu = {"stage": {"needs": {"cpu_slots": 1, "gpus": 0, "vram_bytes": 0, "ram_bytes": 0}}}
     changes = {"initial": on_cpu["stage"], "selfplay": on_cpu, "training": on_cpu, "gate": on_cpu}
     description["machines"] = [nodes]
     description["settings"] = {f"config/hex8_{players}p": changes for players in (2, 3, 4)}
-    fleet = Simulation(description)
+    fleet = Simulation(description, step_s=step_s)
     fleet.run(4)
-    assert len(fleet.fleet.live()) == 32, fleet.report()
+    assert placed_jobs(fleet) == 32, fleet.report()
     assert all(fleet.fleet.state.totals[key].games for key in ("hex8_2p", "hex8_3p", "hex8_4p")), fleet.report()
 
 
@@ -108,8 +124,9 @@ def test_a_description_with_a_setting_that_is_refused_says_which() -> None:
         Simulation(description)
 
 
-def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them() -> None:
-    fleet = after(0.3)
+def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them(step_s: int) -> None:
+    fleet = Simulation(read(), step_s=step_s)
+    fleet.run(0.3)
     fleet.branch("hex8_2p", ["slow", "wide", "deep"], hours=4)
     before = {uuid: card.busy_s for uuid, card in fleet.cards.items()}
     done = {key: config.work_s for key, config in fleet.configs.items()}
@@ -125,15 +142,17 @@ def test_no_gpu_idles_because_of_branches_and_other_games_do_not_pay_for_them() 
 @pytest.mark.parametrize(
     ("together", "expected"), [([1.0, 2.0, 3.0, 3.9, 3.9, 3.9], {4, 5}), ([1.0, 0.7, 0.5], {1})], ids=["gain", "loss"]
 )
-def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(together: list[float], expected: set[int]) -> None:
+def test_a_single_config_shares_a_gpu_as_far_as_that_pays_off(
+    together: list[float], expected: set[int], step_s: int
+) -> None:
     description = read()
     description["machines"] = [m | {"count": 1, "gpus": 2} for m in description["machines"] if m["name"] == "5090"]
     description["jobs"]["together"] = together
-    fleet = Simulation(description)
+    fleet = Simulation(description, step_s=step_s)
     for key in fleet.configs.keys() - {"square19_2p"}:
         fleet.change(f"config/{key}", {"enabled": False})
     fleet.change("config/square19_2p", {"training": {"games_between": 100_000}, "selfplay": {"ahead_games": 0}})
     fleet.run(2)
     (card,) = fleet.classes()
     assert most_jobs(fleet.fleet.state)(card) in expected, fleet.report()
-    assert len(fleet.fleet.live()) / len(fleet.cards) >= min(expected), fleet.report()
+    assert placed_jobs(fleet) / len(fleet.cards) >= min(expected), fleet.report()

@@ -1,4 +1,4 @@
-"""Seeds that once broke, with what it was. Each runs with every test run."""
+"""Seeds that once broke, with what it was. `make simulate` runs them all."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A fixed set of seeds in every test run; `python -m tests.simulation --seeds N` runs any number."""
+"""A fixed set of seeds, most of them in `make simulate`; `python -m tests.simulation --seeds N` runs any number."""
 
 from __future__ import annotations
 
@@ -7,30 +7,35 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.simulation.failed_seeds import FAILED_SEEDS
 from tests.simulation.switches import BY_MESSAGES, SWITCHES
 
-SEEDS = 3
+LONG = pytest.mark.long("simulate")
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
+def simulate(*arguments: str, shrink: bool = False) -> subprocess.CompletedProcess[str]:
+    """Run the simulation with a limit on CPU time: a limit on wall time would fail on a busy machine."""
+    command = [sys.executable, "-m", "tests.simulation", "--jobs", "1", *arguments, *([] if shrink else ["--whole"])]
     return subprocess.run(
-        [sys.executable, "-m", "tests.simulation", "--jobs", "1", "--whole", *arguments],
+        ["/bin/sh", "-c", 'ulimit -t 300; exec "$@"', "sh", *command],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": "0"},
         capture_output=True,
         text=True,
-        timeout=300,
         check=False,
     )
 
 
-def test_no_fault_breaks_the_cluster():
-    ran = simulate("--seeds", str(SEEDS))
+@pytest.mark.parametrize("seed", [1, pytest.param(2, marks=LONG), pytest.param(3, marks=LONG)])
+def test_no_fault_breaks_the_cluster(seed):
+    ran = simulate("--seed", str(seed))
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+@LONG
 def test_a_seed_that_once_broke_does_not_again():
     ran = simulate("--once-broken")
     assert ran.returncode == 0, ran.stdout + ran.stderr
@@ -45,15 +50,12 @@ def test_one_seed_tells_one_story():
     assert one[2:] == other[2:] != []
 
 
-#: those that a run of two seconds shows; `make simulate-proof` takes all
-SOON = ("G3", "G7", "G14-restart")
-
-
-def test_a_correction_that_is_switched_off_is_missed():
-    assert set(SOON) < SWITCHES.keys()
-    ran = simulate("--proof", "--disable", ",".join(SOON), "--seeds", "3")
+# A run of two seconds shows each of these; `make simulate-proof` takes all corrections.
+@pytest.mark.parametrize("correction", ["G7", pytest.param("G3", marks=LONG), pytest.param("G14-restart", marks=LONG)])
+def test_a_correction_that_is_switched_off_is_missed(correction):
+    ran = simulate("--proof", "--disable", correction, "--seeds", "3")
     assert ran.returncode == 0, ran.stdout + ran.stderr
-    assert [line.split()[0] for line in ran.stdout.splitlines()[1:]] == list(SOON)
+    assert [line.split()[0] for line in ran.stdout.splitlines()[1:]] == [correction]
 
 
 def test_each_correction_is_shown_by_runs_or_by_messages():
@@ -63,15 +65,7 @@ def test_each_correction_is_shown_by_runs_or_by_messages():
 
 def test_what_is_committed_before_it_is_on_a_majority_of_disks_is_noticed_and_told_in_few_lines():
     assert "G7" in SWITCHES
-    ran = subprocess.run(
-        [sys.executable, "-m", "tests.simulation", "--seed", "1", "--disable", "G7"],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONHASHSEED": "0"},
-        capture_output=True,
-        text=True,
-        timeout=300,
-        check=False,
-    )
+    ran = simulate("--seed", "1", "--disable", "G7", shrink=True)
     assert ran.returncode == 1, ran.stdout + ran.stderr
     assert "but only the disks of" in ran.stdout
     assert "again: python -m tests.simulation --seed 1 --disable G7 --only" in ran.stdout

@@ -115,11 +115,12 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
     assert min(rows, key=lambda row: balance.urgency(row, on_gpu=False)).work == "search-1"
 
 
-def test_no_kind_of_work_takes_the_share_of_another_on_one_machine() -> None:
+@pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate"))])
+def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -> None:
     """Trainings and tests go first, and selfplay still has the time for as many games as they need."""
     fleet = Fleet(peers=1)
     used = {"selfplay": 0, "training": 0, "evaluation": 0, "initial": 0}
-    for _ in range(700):
+    for _ in range(turns):
         fleet.decide()
         for job in fleet.live():
             minutes = 8 if job.work_type == "training" else 4

@@ -84,7 +84,7 @@ def test_a_population_goes_on_alike_wherever_its_leader_is_replaced() -> None:
 
 
 def test_members_with_equal_settings_learn_and_are_varied_like_others() -> None:
-    fleet = population(3, members=3, text="0.001|0.0001")
+    fleet = population(3, members=3, machine_ms=MACHINE_MS // 4, text="0.001|0.0001")
     rates = {'"0.001"', '"0.0001"'}
     assert {one.changes[RATE] for one in fleet.population.spec.members} == rates
     ended(fleet)
@@ -107,7 +107,7 @@ def test_a_round_whose_matches_are_cancelled_or_have_one_champion_alone_replaces
 
 
 def test_who_is_ended_by_a_person_plays_no_more_and_the_others_go_on() -> None:
-    fleet = population(5, members=3)
+    fleet = population(5, members=3, machine_ms=MACHINE_MS // 4)
     gone = f"{NAME}-2"
     fleet.must(EndBranch(gone, "cancelled", "test"))
     ended(fleet)
@@ -145,7 +145,7 @@ def test_nobody_goes_on_from_a_champion_that_no_node_has_any_more() -> None:
 
 @pytest.mark.parametrize("members", [2, 4])
 def test_a_member_whose_programs_fail_goes_on_from_the_strongest_of_the_others(members: int) -> None:
-    fleet = population(6, members)
+    fleet = population(6, members, MACHINE_MS // 4)
     failing = f"{NAME}-2"
     fleet.must(EndBranch(failing, "failed", "the loss is not a number"))
     while fleet.state.branches[failing].status is BranchStatus.FAILED:

@@ -104,10 +104,14 @@ def verdicts(config: GameConfig, test: Gauntlet, elo: float, runs: int = 2_000) 
     return {word: count / runs for word, count in found.items()}
 
 
-SEEDED = ("demo connect4_2p", "demo hex8_3p", "fleet hex8_2p", "fleet square19_3p", "fleet hex8_4p")
+def long(name: str) -> object:
+    """Leave a gate to `make simulate`: the narrower bounds of the fleet profile need many more games."""
+    return pytest.param(name, marks=pytest.mark.long("simulate"))
 
 
-@pytest.mark.parametrize("name", SEEDED)
+@pytest.mark.parametrize(
+    "name", ["demo connect4_2p", "demo hex8_3p", long("fleet hex8_2p"), long("fleet square19_3p"), "fleet hex8_4p"]
+)
 def test_a_seeded_gate_errs_in_at_most_one_test_of_twenty(name: str) -> None:
     config = config_of(*name.split())
     test = endless(open_test(config))
@@ -115,7 +119,7 @@ def test_a_seeded_gate_errs_in_at_most_one_test_of_twenty(name: str) -> None:
     assert verdicts(config, test, config.gate.elo1)["rejected"] <= 0.05
 
 
-@pytest.mark.parametrize("name", ["demo connect4_2p", "fleet hex8_2p", "fleet hex8_4p"])
+@pytest.mark.parametrize("name", ["demo connect4_2p", long("fleet hex8_2p"), "fleet hex8_4p"])
 def test_a_champion_that_is_weaker_loses_its_place_and_one_that_is_as_strong_keeps_it(name: str) -> None:
     config = config_of(*name.split())
     assert verdicts(config, watch_of(config), 0)["rejected"] <= 0.03

@@ -138,7 +138,9 @@ class Mess:
         return {key: (totals.training_jobs, totals.promotions) for key, totals in self.fleet.state.totals.items()}
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize(
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long("simulate")) for seed in range(2, 24))]
+)
 def test_the_loop_goes_on_by_itself_after_whatever_befell_it(seed: int) -> None:
     mess = Mess(seed)
     for _ in range(300):
