@@ -18,6 +18,7 @@ from ringrift_cluster.autoscaler.instances import (
     Write,
     found_by_name,
     next_step,
+    obstacle,
 )
 from statemachine.artifacts.last_copies import COPY_MS
 from statemachine.commands.artifacts import AddHolder, RegisterArtifact
@@ -25,6 +26,7 @@ from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))
@@ -39,17 +41,21 @@ def step(cluster: Cluster, machine: Machine = ENDING, there=HERE, call: Provider
 
 def test_jobs_get_the_time_they_need_unless_the_money_runs_out():
     cluster = given(node("r"), item("w"), bound("w", "r"))
-    assert step(cluster) == DrainNode("1 jobs run on it", 0)
+    reason = obstacle(cluster.state, "r")
+    assert numbers_in(reason) == {1}, "the number of jobs"
+    assert step(cluster) == DrainNode(reason, 0)
     cluster.do(DrainPeer("r", True))
     assert step(cluster) is None
-    assert step(cluster, hurry=True) == DrainNode("1 jobs run on it", NOTICE_MS)
+    assert step(cluster, hurry=True) == DrainNode(reason, NOTICE_MS)
     cluster.do(DrainPeer("r", True, deadline_ms=NOTICE_MS))
     assert step(cluster, hurry=True) is None
 
 
 def test_a_voter_does_not_end_even_when_an_operator_gives_it_back():
     cluster = given(node("r"), ConfigureVoters((VoterInfo("r", "r:1"),))).after(600_000)
-    assert step(cluster) == DrainNode("it votes; `ringrift-node voters remove r` comes first", 0)
+    reason = obstacle(cluster.state, "r")
+    assert "ringrift-node voters remove r" in reason
+    assert step(cluster) == DrainNode(reason, 0)
 
 
 def test_what_is_given_back_is_destroyed_before_it_counts_as_gone():

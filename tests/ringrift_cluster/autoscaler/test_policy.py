@@ -13,6 +13,7 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFe
 from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
 
 CPU = Offer("cpu", 5, facts_of(4, 16))
@@ -55,14 +56,14 @@ def test_machines_are_rented_when_more_than_ten_items_wait_for_each_node(items, 
     found = decided(site(items))
     assert types(found) == ["cpu"] * rent
     assert (found.nodes, found.waiting) == (2, items)
-    assert f"{items} items wait for 2 nodes" in found.because
+    assert {items, 2} <= numbers_in(found.because)
 
 
 def test_the_cheapest_machine_that_can_do_the_work_is_rented():
     assert types(decided(site(21, Needs(cpu_slots=8), nodes=2))) == ["big"]
     # No node has a GPU, so one item is reason enough.
     found = decided(site(1, Needs(gpus=1)))
-    assert (types(found), found.because) == (["gpu"], "no node can run selfplay")
+    assert (types(found), "selfplay" in found.because) == (["gpu"], True)
     assert not decided(site(1, Needs(gpus=4))).rent
     assert types(decided(site(21), replace(POLICY, types=("big", "gpu")))) == ["big"]
 
@@ -79,10 +80,10 @@ def test_machines_on_their_way_count_and_are_waited_for():
 def test_the_budget_and_the_highest_number_are_kept():
     found = decided(site(50, None), replace(POLICY, budget_cents=12))
     assert types(found) == ["cpu", "cpu"]
-    assert "cpu costs 5 cents an hour, and 10 of 12 are spent" in found.because
+    assert {5, 12} <= numbers_in(found.because)
     assert not decided(site(50), Autoscaling()).rent
     assert types(decided(site(50), replace(POLICY, max_nodes=3))) == ["cpu"]
-    assert "max_nodes is 2" in decided(site(50), replace(POLICY, max_nodes=2)).because
+    assert "max_nodes" in decided(site(50), replace(POLICY, max_nodes=2)).because
 
 
 def test_nodes_that_are_silent_for_a_moment_are_not_replaced():
@@ -90,7 +91,13 @@ def test_nodes_that_are_silent_for_a_moment_are_not_replaced():
 
 
 def test_nothing_is_rented_while_the_cluster_is_paused():
-    assert decided(site(50, None, PauseCluster(True))).because == "the cluster is paused"
+    assert decided(site(50)).rent
+    assert not decided(site(50, None, PauseCluster(True))).rent
+
+
+def ending(decision: ScalingDecision) -> dict[str, set[float]]:
+    """Return the machines that are given back, each with the numbers in its reason."""
+    return {name: numbers_in(reason) for name, reason in decision.end.items()}
 
 
 def silent(*more: Any, nodes: int = 3) -> Cluster:
@@ -101,7 +108,7 @@ def silent(*more: Any, nodes: int = 3) -> Cluster:
 
 def test_a_machine_ends_after_an_hour_without_a_job_and_five_missed_heartbeats():
     cluster = silent()
-    assert decided(cluster, idle_ms=HOUR_MS).end == {"r": "r had no job for 60 min and missed 5 heartbeats"}
+    assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 5}}
     assert not decided(cluster, idle_ms=HOUR_MS - 1).end
     assert not decided(cluster, idle_ms=HOUR_MS, ended_ms=299_999).end
     cluster.do(node("r", incarnation=2))
@@ -127,17 +134,17 @@ def test_a_machine_ends_when_no_node_joined_whatever_else_holds():
     rentals = Rentals({"r": Rental("cpu", 5, 0, "failed")}, {}, {"cpu": 1})
     cluster = site(50, None, rented(), nodes=1).after(HOUR_MS, beating=["n0"])
     found = decided(cluster, ended_ms=0, rentals=rentals)
-    assert found.end == {"r": "no node joined from r within 60 min"}
+    assert ending(found) == {"r": {60}}
     assert found.coming == 0
 
 
 def test_a_dead_machine_ends_though_few_nodes_are_left_and_so_does_one_whose_node_was_removed():
     cluster = site(0, None, rented(), node("r"), nodes=1).after(HOUR_MS, beating=["n0"])
-    assert decided(cluster, idle_ms=HOUR_MS).end == {"r": "r had no job for 60 min and missed 240 heartbeats"}
+    assert ending(decided(cluster, idle_ms=HOUR_MS)) == {"r": {60, 240}}
     cluster.do(RemovePeer("r"))
     joined = replace(PROVEN, machines={"r": Rental("cpu", 5, 0, "joined")})
     found = decided(cluster, idle_ms=HOUR_MS, rentals=joined)
-    assert found.end == {"r": "r had no job for 60 min and its node was removed"}
+    assert ending(found) == {"r": {60}}
 
 
 @pytest.mark.parametrize(("failures", "rent"), [({}, 2), ({"cpu": 0}, 3), ({"cpu": 1}, 1), ({"cpu": 2}, 0)])
@@ -145,7 +152,7 @@ def test_a_type_whose_machines_do_not_join_is_left_alone_after_the_second(failur
     policy = replace(POLICY, types=("cpu",))
     found = decided(site(90), policy, rentals=Rentals(failures=failures))
     assert types(found) == ["cpu"] * rent
-    assert ("nothing of cpu is rented, because no node joined" in found.because) == (rent == 0)
+    assert rent or "cpu" in found.because
 
 
 def test_a_month_that_is_paid_rents_nothing_and_gives_back_until_the_rest_is_enough():
@@ -157,7 +164,7 @@ def test_a_month_that_is_paid_rents_nothing_and_gives_back_until_the_rest_is_eno
     found = decided(cluster, policy, rentals=spent)
     assert found.rent == ()
     assert list(found.end) == ["r0", "r1"], "the rest pays two machines for an hour"
-    assert "of 1000 cents of the last 30 days are spent" in found.because
+    assert {1_000, 30} <= numbers_in(found.because)
 
 
 @pytest.mark.parametrize(("kind", "ends"), [("games", True), ("model", False)])

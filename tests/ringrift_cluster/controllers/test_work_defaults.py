@@ -9,7 +9,7 @@ from executors.engines import modes as engine_modes
 from ringrift_cluster.api.admission.work import Notes, misfit
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.controllers.experiments.searches import run_searches
-from ringrift_cluster.controllers.work_defaults import complete, stage_problem
+from ringrift_cluster.controllers.work_defaults import complete, lacking, left_to_workers, stage_problem
 from ringrift_cluster.projects import manifest
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import RenewJobs
@@ -78,8 +78,13 @@ def test_an_item_that_lacks_what_its_stage_reads_waits_for_a_worker_and_says_so(
     item, problem = queued(fleet, work_type)
     assert (item.template, problem) == ("", "")
     said = Notes(fleet.state, [item]).on(item)
-    assert "waits for a worker" in said
-    assert ("lacks" in said) is (work_type != "a-type-of-ones-own")
+    assert left_to_workers(fleet.state, item) in said
+    stage = fleet.state.config(CONFIG).stages.get(work_type)
+    if stage is not None:
+        missing = lacking(fleet.state, replace(item, template=stage.template, params=stage.params))
+        assert missing
+        assert missing in said
+        assert stage.template in said
 
 
 def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
@@ -88,10 +93,11 @@ def test_an_item_without_a_config_says_what_lets_the_cluster_run_it(fleet):
         return Notes(fleet.state, [item]).on(item)
 
     first = next(iter(fleet.state.configs()))
-    assert f"with a config, such as {first}, or a template are run by the cluster" in said("selfplay")
-    assert "items with a template are run by the cluster" in said("a-type-of-ones-own")
+    assert first in said("selfplay")
+    without_stage = said("export")
+    assert first not in without_stage
     fleet.apply(ClaimWork("c-1", "worker", work_types=("export",)))
-    assert said("export").endswith("a worker that claims it")
+    assert 0 < len(said("export")) < len(without_stage), "no advice is needed once a worker claims this type"
 
 
 def test_a_training_that_has_its_games_runs_on_a_node(fleet):
@@ -118,7 +124,8 @@ def test_an_engine_that_needs_a_model_is_refused_while_there_is_none_and_nobody_
     fleet, _ = adopted
     for engine in ("mcts", "nn-descent", "mixed"):
         item, problem = queued(fleet, params={"engine": engine})
-        assert (item.template, f"{CONFIG} has no model yet" in problem) == ("engine-selfplay", True)
+        assert item.template == "engine-selfplay"
+        assert all(value in problem for value in (CONFIG, "ringrift-node models"))
     fleet = Fleet()
     fleet.apply(ClaimWork("c-1", "worker-1", work_types=("selfplay",), configs=(CONFIG,)))
     assert queued(fleet, params={"engine": "mcts"}) == (
@@ -177,22 +184,22 @@ def test_every_engine_leads_to_a_program_that_plays_it_with_model_and_gpu(adopte
 
 
 @pytest.mark.parametrize(
-    ("template", "engine", "words"),
+    ("template", "engine", "named"),
     [
-        ("gpu-selfplay", "mcts", "plays random, heuristic and not mcts; 'engine-selfplay' does"),
-        ("gpu-selfplay", "nnue-guided", "'engine-selfplay' does"),
-        ("selfplay-runner", "mixed", "plays heuristic and not mixed; 'engine-selfplay' does"),
-        ("soak-selfplay", "gumbel_mcts", "'gumbel-selfplay'"),
-        ("gumbel-selfplay", "heuristic", "'soak-selfplay'"),
-        ("gpu-selfplay", "mtcs", "no engine is called 'mtcs'; known are mcts"),
+        ("gpu-selfplay", "mcts", ("random", "heuristic", "mcts", "engine-selfplay")),
+        ("gpu-selfplay", "nnue-guided", ("engine-selfplay",)),
+        ("selfplay-runner", "mixed", ("heuristic", "mixed", "engine-selfplay")),
+        ("soak-selfplay", "gumbel_mcts", ("gumbel-selfplay",)),
+        ("gumbel-selfplay", "heuristic", ("soak-selfplay",)),
+        ("gpu-selfplay", "mtcs", ("mtcs", "mcts")),
     ],
 )
 def test_an_engine_that_a_program_does_not_play_is_refused_with_the_template_that_does(
-    adopted, template, engine, words
+    adopted, template, engine, named
 ):
     fleet, _ = adopted
     _, problem = queued(fleet, template=template, params={"engine": engine}, inputs=(Input("model", "a" * 64),))
-    assert words in problem
+    assert all(value in problem for value in named), problem
 
 
 @pytest.mark.parametrize("at", ["stage", "later"])
@@ -204,17 +211,19 @@ def test_a_config_whose_program_does_not_play_its_engine_is_refused(adopted, at)
     stage = replace(selfplay.stage, template="gpu-selfplay", params={"engine": "mcts" if at == "stage" else "random"})
     selfplay = replace(selfplay, stage=stage, params_by_games={1000: {"engine": "mcts"}} if at == "later" else {})
     why = stage_problem(fleet.state, replace(config, selfplay=selfplay))
-    assert why.startswith("selfplay: template 'gpu-selfplay': its program plays random, heuristic and not mcts; ")
+    assert all(value in why for value in ("gpu-selfplay", "mcts", "engine-selfplay"))
     named = replace(config.selfplay, stage=replace(stage, params={"engine_mode": "random"}))
     told = stage_problem(fleet.state, replace(config, selfplay=named))
-    assert told == "selfplay: engine_mode is called engine by the template 'gpu-selfplay'"
+    assert all(value in told for value in ("engine_mode", "gpu-selfplay"))
+    renamed = replace(config.selfplay, stage=replace(stage, params={"engine": "random"}))
+    assert stage_problem(fleet.state, replace(config, selfplay=renamed)) == ""
 
 
 @pytest.mark.parametrize("engine", ["maxn", "brs", "mcts", "nn-descent", "nn-minimax", "nnue-guided"])
 def test_the_built_in_selfplay_refuses_what_it_does_not_play(fleet, engine):
     for template in ("", "selfplay"):
         _, problem = queued(fleet, template=template, params={"engine": engine})
-        assert f"and not {engine}" in problem
+        assert engine in problem
         assert "engine-selfplay" in problem
 
 

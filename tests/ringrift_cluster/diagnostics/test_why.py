@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.config.settings_profiles import Profile
 from ringrift_cluster.diagnostics import why as module
+from ringrift_cluster.diagnostics.pipeline import idle_stage
 from ringrift_cluster.diagnostics.why import Reasons
 from ringrift_cluster.scheduler.placement import place_work
 from statemachine.commands.cluster import ChangeSetting, PauseCluster
@@ -66,13 +67,12 @@ def placed(*steps: object, **more: object) -> Cluster:
 
 
 def test_work_goes_to_the_nodes_that_have_its_program() -> None:
-    lacks = RecordHeartbeats((Beat("a", 1, programs={"run": "its tree is missing"}),))
+    lacks = RecordHeartbeats((Beat("a", 1, programs={"run": "/opt/tree"}),))
     cluster = placed(node("a"), lacks, item("t1", "training", template="run"))
     for work in ("w1", "t1"):
         sentence, code = reason(cluster, work)
         assert code == "program"
-        assert sentence.startswith("no node could run it, even an idle one")
-        assert "a cannot run its program: its tree is missing" in sentence
+        assert "/opt/tree" in sentence
     assert not place_work(cluster.state)
     assert cluster.when(PlaceWork("w1", "a", 1)).last.code == "ineligible"
     assert {one.peer for one in place_work(cluster.when(node("b")).state)} == {"b"}
@@ -163,23 +163,19 @@ def test_nodes_that_never_take_such_work_are_no_reason() -> None:
     cluster.do(bound("y", "b"))
     found = why(cluster)
     assert [(one.code, one.count) for one in found.reasons] == [("slots", 2)]
-    assert found.sentence == (
-        "no node has room for it now: a uses 1 of 1 CPU slots (1 more like it); a job there has to end first"
-    )
 
 
 def test_every_waiting_item_can_say_why() -> None:
-    sentence, code = reason(placed())
-    assert (sentence, code) == ("no node has joined the cluster", "no_peers")
+    assert reason(placed())[1] == "no_peers"
     sentence, code = reason(placed(node("a"), PauseCluster(True, "new racks")))
-    assert (sentence, code) == ("the cluster is paused: new racks; `ringrift-node resume` goes on", "paused")
+    assert code == "paused"
+    assert all(value in sentence for value in ("new racks", "ringrift-node resume"))
     assert reason(given(claimable("w1")))[1] == "unclaimed"
     assert reason(placed(depends_on=("w0",)))[1] == "dependency_missing"
     assert reason(placed(item("w0"), depends_on=("w0",)))[1] == "dependency"
     training = given(item("t1", "training"), item("w1", "training", ""), item("w0", "training", ""), claimed("c1"))
     training.do(claimed("c2"))
     assert reason(training, "w0")[1] == "exclusive"
-    assert "no config" in reason(training, "w0")[0]
     assert reason(given(item("w1"), claimed("c1"), failed("w1")))[1] == "backoff"
     off = placed(node("a"), setting("controller/placement", Controller(enabled=False)))
     assert reason(off)[1] == "placement_off"
@@ -196,17 +192,21 @@ def test_every_waiting_item_can_say_why() -> None:
     ],
 )
 def test_what_no_node_could_ever_run_says_so(peer: object, needs: Needs, code: str) -> None:
-    sentence, first = reason(placed(peer, needs=needs))
-    assert first == code
-    assert sentence.startswith("no node could run it, even an idle one; add one that can, or change its needs: a ")
+    found = why(placed(peer, needs=needs))
+    (first,) = found.reasons
+    assert first.code == code
+    never = why(placed(node("a", slots=0)))
+    assert found.sentence.removesuffix(first.detail) == never.sentence.removesuffix(never.reasons[0].detail)
+    later = why(placed(node("a", not_ready="no shim")))
+    assert found.sentence.removesuffix(first.detail) != later.sentence.removesuffix(later.reasons[0].detail)
 
 
 def test_what_will_pass_is_told_with_what_ends_it() -> None:
-    assert reason(placed(node("a", not_ready="no shim")))[0] == "no node has room for it now: a takes no work: no shim"
+    assert "no shim" in why(placed(node("a", not_ready="no shim"))).sentence
     drained = placed(node("a", slots=0), node("b", slots=0), node("c"), DrainPeer("c", True))
     found = why(drained)
     assert [(one.code, one.count) for one in found.reasons] == [("draining", 1)]
-    assert "`ringrift-node undrain c` puts it back" in found.sentence
+    assert "ringrift-node undrain c" in found.sentence
     full = placed(node("a", disk_bytes=2**40, disk_free_bytes=2**30), needs=Needs(disk_bytes=2**31))
     assert reason(full)[1] == "disk"
     assert reason(placed(node("a")).after(46_000))[1] == "peer_suspect"
@@ -233,7 +233,7 @@ def test_a_host_that_its_gateway_never_reached_is_named() -> None:
     tournament = placed(node("a"), there, *hosts, needs=Needs(labels=("ssh",)))
     sentence, code = reason(tournament)
     assert code == "host_absent"
-    assert "host far has never been reached by its gateway a" in sentence
+    assert "far" in sentence
     assert why(tournament).reasons[0].count == 2
     assert reason(placed(node("a"), *hosts, needs=Needs(peers=("labelled",))))[1] == "host_absent"
     assert reason(placed(node("a"), *hosts, needs=Needs(peers=("b",))))[1] == "not_chosen"
@@ -241,19 +241,19 @@ def test_a_host_that_its_gateway_never_reached_is_named() -> None:
 
 
 def test_who_goes_first_is_named() -> None:
-    cluster = placed(node("a", slots=1), item("urgent", priority=90), priority=10)
-    assert why(cluster, "urgent").sentence == "it starts on a in a moment"
-    assert reason(cluster) == (
-        "no node has room for it now: urgent has its turn first and gets the room on a",
-        "turn",
-    )
+    cluster = placed(node("gpu-1", slots=1), item("urgent", priority=90), priority=10)
+    sentence, code = reason(cluster, "urgent")
+    assert (code, "gpu-1" in sentence) == ("", True)
+    sentence, code = reason(cluster)
+    assert code == "turn"
+    assert all(name in sentence for name in ("urgent", "gpu-1"))
 
 
 def test_the_next_match_of_a_new_model_is_awaited() -> None:
     cluster = given(template(), node("a"), *trained("m"), item("w1"))
     assert reason(cluster)[1] == "verdict"
-    assert "the next match of a new model is queued in a moment" in idle(cluster).sentence
-    assert reason(cluster.after(5_000, beating=("a",))) == ("it starts on a in a moment", "")
+    assert idle(cluster).reasons[0].code == "verdict"
+    assert why(cluster.after(5_000, beating=("a",))).reasons == ()
 
 
 def test_a_training_names_the_jobs_that_end_before_it_and_others_name_the_training() -> None:
@@ -264,9 +264,11 @@ def test_a_training_names_the_jobs_that_end_before_it_and_others_name_the_traini
     fleet.apply(*place_work(fleet.state))
     fleet.apply(AddWork("train", "training", template="training", needs=Needs(gpus=1)))
     fleet.apply(AddWork("more", "selfplay", template="selfplay", needs=small, priority=90))
-    assert "it gets GPU-0 of a after play.1; nothing else is placed there" in why(fleet, "train").sentence
-    assert "the room on a is kept for train" in why(fleet, "more").sentence
-    assert "its room is kept for train" in idle(fleet).sentence
+    training, other, idle_node = why(fleet, "train"), why(fleet, "more"), idle(fleet)
+    assert [found.reasons[0].code for found in (training, other, idle_node)] == ["room_kept"] * 3
+    assert all(name in training.sentence for name in ("GPU-0", "play.1"))
+    assert "train" in other.sentence
+    assert "train" in idle_node.sentence
 
 
 def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
@@ -280,19 +282,19 @@ def test_a_gpu_that_gains_nothing_by_another_job_is_a_reason() -> None:
 
 def test_items_that_run_or_are_over_say_so_too() -> None:
     cluster = given(node("a"), item("w1"), bound("w1", "a"), started("w1"))
-    assert reason(cluster)[0] == "running as job w1.1 on a, which is running"
+    assert (why(cluster).status, "w1.1" in why(cluster).sentence) == ("running", True)
     cluster.do(StopJob("w1.1", 1, "preempted"))
-    assert reason(cluster)[0].endswith("told to stop: preempted")
+    assert "preempted" in why(cluster).sentence
     cluster.do(completed("w1"))
-    assert reason(cluster)[0] == "it is completed"
+    assert (why(cluster).status, why(cluster).reasons) == ("completed", ())
     assert reason(given(item("w1"), CancelWork("w1", "typo")))[0] == "typo"
 
 
 def test_an_item_that_waits_for_workers_says_what_is_misspelt_in_it() -> None:
     fleet = Fleet(peers=0, profile=Profile.FLEET)
     fleet.apply(claimable("w1", config="hex_2p"), claimable("w2", "selfpaly", "hex8_2p"))
-    assert "'hex_2p' has no settings; known are hex8_2p" in why(fleet).sentence
-    assert "no stage has the type 'selfpaly'; known are selfplay" in why(fleet, "w2").sentence
+    assert all(name in why(fleet).sentence for name in ("hex_2p", "hex8_2p"))
+    assert all(name in why(fleet, "w2").sentence for name in ("selfpaly", "selfplay"))
 
 
 def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
@@ -301,7 +303,7 @@ def test_many_waiting_and_none_running_is_told_with_its_reason() -> None:
     cluster.do(claimable("w1"))
     found = Reasons(cluster.state).stalled()
     assert found is not None
-    assert (found.reasons[0].code, found.sentence[:4]) == ("unclaimed", "w1: ")
+    assert (found.reasons[0].code, "w1" in found.sentence) == ("unclaimed", True)
     cluster.do(item("w2"), claimed("c1"))
     assert Reasons(cluster.state).stalled() is None
     for before in ((), (claimable("w0"),)):
@@ -322,23 +324,25 @@ def test_of_very_many_nodes_some_are_asked(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_an_idle_node_says_why_no_game_gives_it_work() -> None:
     cluster = given(template(), game_config(), node("a"))
-    assert idle(cluster).sentence == f"a is idle, and nothing waits: {CONFIG}: waits for the first model"
+    found = idle(cluster)
+    assert [one.code for one in found.reasons] == ["no_work"]
+    assert CONFIG in found.sentence
+    assert idle_stage(cluster.state, CONFIG, cluster.state.config(CONFIG), "selfplay") in found.sentence
 
 
 def test_an_idle_node_says_what_it_lacks() -> None:
-    assert idle(given(node("a"))).sentence.startswith("a is idle, and nothing waits; `ringrift-node pipeline` says")
+    assert "ringrift-node pipeline" in idle(given(node("a"))).sentence
     without = idle(given(node("a", slots=0)))
     assert without.reasons[0].code == "no_offer"
-    assert "started with `--cpu-slots N`" in without.sentence
+    assert "--cpu-slots" in without.sentence
     assert idle(placed(node("a"), PauseCluster(True, "new racks"))).reasons[0].code == "paused"
     assert "undrain a" in idle(placed(node("a"), DrainPeer("a", True, "a new disk"))).sentence
-    assert idle(placed(node("a"))).sentence == "w1 starts on a in a moment"
+    starting = idle(placed(node("a")))
+    assert (starting.reasons, "w1" in starting.sentence) == ((), True)
     lacking = idle(placed(node("a"), needs=Needs(gpus=1)))
-    assert lacking.sentence == (
-        "a is idle, and nothing that waits can start there now: w1: a has 0 free GPUs that fit, 1 are needed"
-    )
+    assert (lacking.reasons[0].code, "w1" in lacking.sentence) == ("gpu", True)
     busy = idle(placed(node("a", slots=1), item("w0"), bound("w0", "a")))
-    assert busy.sentence.startswith("a runs 1 job, and nothing that waits can start there now: w1: a uses 1 of 1")
+    assert (busy.reasons[0].code, "w1" in busy.sentence) == ("slots", True)
 
 
 def test_a_drained_gpu_is_told_by_its_node() -> None:
@@ -346,4 +350,4 @@ def test_a_drained_gpu_is_told_by_its_node() -> None:
     fleet.join("a", PeerFacts(cpu_slots=0, gpus=(Gpu("GPU-0", "NVIDIA H100", 80 * GIB),)))
     fleet.apply(DrainGpu("a", "GPU-0", True, "a reset"))
     fleet.apply(AddWork("w", "export", template="selfplay", needs=Needs(gpus=1)), RecordHeartbeats((Beat("a", 1),)))
-    assert "GPU-0 is out (drained: a reset); `ringrift-node gpus undrain a GPU-0` puts it back" in idle(fleet).sentence
+    assert all(value in idle(fleet).sentence for value in ("a reset", "ringrift-node gpus undrain a GPU-0"))

@@ -79,7 +79,7 @@ async def test_an_alarm_is_told_once_when_it_lasts_and_once_when_it_is_over(told
     assert told.webhook.told == []
     await told.wait(10 * SETTLE_S)
     assert told.webhook.told == [("disk_filling", "firing")]
-    assert "the disk of gpu-1 is full in 2.0 h" in told.webhook.got[0]["text"]
+    assert DISK.headline in told.webhook.got[0]["text"]
     told.alarms = ()
     await told.wait(3 * SETTLE_S)
     assert told.webhook.told == [("disk_filling", "firing"), ("disk_filling", "resolved")]

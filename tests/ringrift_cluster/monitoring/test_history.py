@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import httpx
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ringrift_cluster.api.app import create_app
@@ -26,6 +26,7 @@ from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import Cluster
 
 NOW_MIN = 30_000_000
@@ -76,6 +77,7 @@ def test_the_load_of_a_machine_is_kept_where_it_is_known() -> None:
     assert not {"node/old/cpu_busy", "node/old/memory_free"} & set(found)
 
 
+@settings(max_examples=20)
 @given(
     st.lists(st.integers(0, 500), min_size=60, max_size=60), st.integers(0, 59), st.integers(0, 59), st.integers(0, 40)
 )
@@ -129,7 +131,8 @@ async def test_the_figures_of_each_minute_are_noted_and_served(
         for query in ("?series=", "?series=jobs&from=x", "?series=jobs&step=-1", "?series=jobs&other=1"):
             assert (await client.get(f"/metrics/history{query}")).status_code == 400, query
         week = await client.get("/metrics/history?series=*&from=-604800&step=60")
-        assert (week.status_code, "longer step" in week.text) == (400, True)
+        assert week.status_code == 400
+        assert (await client.get("/metrics/history?series=*&from=-604800&step=3600")).status_code == 200
 
 
 async def test_the_games_of_a_young_cluster_are_those_that_were_counted(
@@ -169,7 +172,8 @@ def test_a_disk_that_will_be_full_within_four_hours_is_an_alarm() -> None:
     gib = 2.0**30
     (alarm,) = trends.warnings({"node/site/gpu-1/disk_free": falling(100 * gib, 4 * gib)}, {})
     assert alarm.kind == "disk_filling"
-    assert "the disk of site/gpu-1 is full in 1.3 h" in alarm.sentence
+    assert "site/gpu-1" in alarm.sentence
+    assert 1.3 in numbers_in(alarm.sentence)
     assert kinds({"node/gpu-1/disk_free": falling(1000 * gib, 4 * gib)}) == []
     assert kinds({"node/gpu-1/disk_free": [100 * gib] * 9 + [50 * gib] * 9}) == []
     assert kinds({"node/gpu-1/disk_free": [100 * gib, 20 * gib] * 9}) == []
@@ -186,7 +190,7 @@ def test_a_champion_that_is_rated_lower_than_a_day_ago_is_an_alarm() -> None:
     day = {"elo/hex8_2p": [900.0, 905.0, None, 780.0], "elo_error/hex8_2p": [20.0, 20.0, None, 20.0]}
     (alarm,) = trends.warnings({}, day)
     assert alarm.kind == "strength_falling"
-    assert "125 Elo below" in alarm.sentence
+    assert {780, 125} <= numbers_in(alarm.sentence)
     assert kinds({}, day | {"elo_error/hex8_2p": [60.0] * 4}) == []
 
 

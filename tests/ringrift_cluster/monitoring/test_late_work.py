@@ -14,6 +14,7 @@ from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.query_results import Alarm
 from statemachine.types import Beat, Input, Needs
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -46,7 +47,7 @@ def test_a_kind_that_waits_for_minutes_is_an_alarm_though_another_kind_runs() ->
     assert late_work(cluster.state) == ()
     (alarm,) = late(cluster)
     assert (alarm.kind, alarm.work_type, alarm.count, alarm.waited_ms) == ("stalled", "training", 2, LATE_MS)
-    assert "2 training items wait and none runs, the first for 5 min" in alarm.sentence
+    assert {2, 5} <= numbers_in(alarm.headline)
     assert [(r.code, r.count) for r in alarm.reasons] == [("room_kept", 1)]
 
 
@@ -95,11 +96,11 @@ def test_what_more_urgent_work_does_not_keep_waiting_is_an_alarm_beside_it(why: 
 
 
 def test_a_program_that_no_node_has_is_an_alarm_at_once_with_the_cause() -> None:
-    lacks = Beat("a", 1, programs={"run": "its tree is no directory; put it there"})
+    lacks = Beat("a", 1, programs={"run": "/opt/tree"})
     cluster = given(template(), node("a"), node("b", slots=0), RecordHeartbeats((lacks,)))
     (alarm,) = late_work(cluster.state)
     assert (alarm.kind, alarm.count) == ("no_program", 1)
-    assert "first run: a cannot run its program: its tree is no directory; put it there" in alarm.sentence
+    assert "/opt/tree" in alarm.sentence
     assert not late_work(cluster.when(node("c")).state)
 
 
@@ -136,7 +137,7 @@ def test_the_first_of_each_config_is_looked_at() -> None:
 def test_an_item_that_waits_for_another_hides_none_that_stands_behind_it() -> None:
     cluster = given(template(), node("a", slots=0), item("first", depends_on=("nobody",), priority=90), item("behind"))
     (alarm,) = late(cluster)
-    assert "; behind: no node could run it" in alarm.sentence
+    assert ("behind" in alarm.sentence, [r.code for r in alarm.reasons]) == (True, ["slots"])
     waiting = [item(f"w{n}", depends_on=("nobody",), priority=90) for n in range(MAX_ITEMS)]
     assert late(given(template(), node("a", slots=0), *waiting, item("behind"))) == ()
 
@@ -161,10 +162,10 @@ def test_a_config_that_waits_for_long_while_others_have_their_turn_is_an_alarm()
         2,
         STARVED_FACTOR * LATE_MS,
     )
-    assert "2 configs wait" in alarm.sentence
-    assert "first selfplay of hex8_3p for 50 min; w3: no node could run it" in alarm.sentence
+    assert {2, 50} <= numbers_in(alarm.headline)
+    assert all(name in alarm.sentence for name in ("hex8_3p", "w3"))
     assert [(r.code, r.count) for r in alarm.reasons] == [("label", 1)]
     cluster.do(CancelWork("w3"))
-    assert "first selfplay of no config" in late_work(cluster.state)[0].sentence
+    assert "w4" in late_work(cluster.state)[0].sentence
     cluster.do(PauseCluster(True, "a test"))
     assert late_work(cluster.state) == ()

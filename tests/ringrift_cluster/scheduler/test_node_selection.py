@@ -189,7 +189,7 @@ def test_the_ranking_is_the_order_in_which_nodes_get_work_and_says_what_is_again
     assert placed(fleet, play("hexagonal_4p")) == ["h100"]
     first, last = ranked_nodes(fleet.state, "selfplay", "hexagonal_2p")
     assert (first.node, last.node, first.obstacle) == ("small", "h100", "")
-    assert last.obstacle.endswith("a job there has to end first")
+    assert "h100" in last.obstacle
 
 
 @pytest.mark.parametrize(("profile", "even"), [(Profile.FLEET, False), (Profile.DEMO, True)])

@@ -168,7 +168,8 @@ def test_a_job_for_two_gpus_gets_no_mig_instances(fleet: Fleet, work_type: str) 
     join(fleet, "a", gpus=(*parts, whole[0]))
     add(fleet, "two", work_type=work_type, needs=Needs(gpus=2))
     assert placements(fleet) == []
-    assert "a program sees one" in Reasons(fleet.state).of_item(fleet.state.work["two"]).sentence
+    (reason,) = Reasons(fleet.state).of_item(fleet.state.work["two"]).reasons
+    assert (reason.code, "MIG" in reason.detail) == ("gpu", True)
     join(fleet, "b", gpus=(*parts, *whole))
     (command,) = place_work(fleet.state)
     assert isinstance(command, PlaceWork)

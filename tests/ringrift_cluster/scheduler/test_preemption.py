@@ -54,14 +54,14 @@ def stopped(fleet: Fleet) -> list[str]:
 
 
 def test_selfplay_goes_on_until_a_training_has_waited_longer_than_the_setting(fleet: Fleet) -> None:
-    training(fleet)
+    training(fleet, "overdue-1")
     wait(fleet, 18_000)
     assert stopped(fleet) == []
     wait(fleet, 4_000)
     assert sorted(stopped(fleet)) == ["s0.1", "s1.1"], "the strongest GPU"
     command = preempt_selfplay(fleet.state)[0]
     assert isinstance(command, StopJob)
-    assert "makes room for t" in command.reason
+    assert "overdue-1" in command.reason
 
 
 def test_room_that_is_being_made_is_neither_made_twice_nor_given_to_others(fleet: Fleet) -> None:

@@ -83,8 +83,8 @@ def test_a_test_whose_opponent_brings_no_result_against_itself_says_why():
     fleet._match = without_losses
     assert fleet.first_verdict() is GauntletStatus.ABANDONED
     (note,) = {test.evidence.note for test in fleet.state.gauntlets.values() if test.evidence}
-    assert "cannot play against itself: equal-" in note
-    assert note.endswith("wins; it needs `wins` and `losses`, or `wins` and `games`")
+    assert any(work in note for work in fleet.state.work if work.startswith("equal-"))
+    assert all(count in note for count in ("wins", "losses", "games"))
 
 
 @pytest.mark.parametrize(("seats_a", "level"), [(1, 3), ("both", 3), (None, 2)])

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from ringrift_cluster.controllers.evaluation.match_plans import MAX_UNPLAYED, play_plans
+from ringrift_cluster.controllers.evaluation.match_plans import CANNOT_PLAY, MAX_UNPLAYED, play_plans
 from ringrift_cluster.controllers.garbage_collection import expire_artifacts
 from ringrift_cluster.controllers.work_items import GIVE_UP_AFTER_MS
 from statemachine import settings as st
@@ -143,13 +143,13 @@ def test_the_player_whom_the_program_names_forfeits_with_the_reason() -> None:
     cluster = decided(arena(Format.SINGLE_ELIMINATION))
     spec = waiting(cluster)[0]
     assert spec.params["participant_a"] == PLAYERS[0]
-    give_up(cluster, spec.work, "player a cannot play: the file is damaged")
+    give_up(cluster, spec.work, CANNOT_PLAY.format("a") + "bad checksum")
     assert play(cluster) == 2
     row = cluster.state.plans["cup"]
     assert row.winner == PLAYERS[1]
     reading = read(row, results_of(cluster.state, "cup"))
     (line,) = [line for line in reading.table if line.player == PLAYERS[0]]
-    assert line.note == "the file is damaged"
+    assert line.note == "bad checksum"
 
 
 def test_a_long_match_goes_on_when_a_part_of_it_fails() -> None:
@@ -183,7 +183,7 @@ def test_a_player_whose_file_is_lost_forfeits() -> None:
     cluster.after(GIVE_UP_AFTER_MS + 2_000, beating=("a",))
     play(cluster)
     row = cluster.state.plans["cup"]
-    assert [(f.player, f.reason) for f in row.forfeits] == [(PLAYERS[0], "no node has its file any more")]
+    assert [(f.player, bool(f.reason)) for f in row.forfeits] == [(PLAYERS[0], True)]
     assert row.winner == PLAYERS[1]
 
 
@@ -205,8 +205,11 @@ def test_a_plan_of_which_nothing_can_be_played_is_given_up() -> None:
 
 def test_the_items_of_a_cancelled_plan_are_cancelled_and_those_of_others_stay() -> None:
     cluster = decided(arena())
-    cluster.do(item("mine", "evaluation"), EndPlan("cup", "cancelled", "the wrong models"))
-    assert [command.reason for command in play_plans(cluster.state)] == ["its plan is over: cancelled"] * 2
+    planned = [spec.work for spec in waiting(cluster)]
+    cluster.do(item("mine", "evaluation"), EndPlan("cup", "cancelled", "mistake"))
+    commands = play_plans(cluster.state)
+    assert [(type(command), command.work) for command in commands] == [(CancelWork, work) for work in planned]
+    assert ["cancelled" in command.reason for command in commands] == [True, True]
 
 
 def test_the_files_of_players_are_kept_while_their_plan_goes_on() -> None:

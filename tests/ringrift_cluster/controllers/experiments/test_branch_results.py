@@ -26,6 +26,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import digest_of, participant
 
 GAME = "hex8_2p"
@@ -86,46 +87,48 @@ def test_champions_are_compared_where_both_had_used_as_much() -> None:
         [branch("slow")], "slow:15:ours :14:theirs :45:later", "ours-theirs:80-20 later-ours:90-10", "slow:30"
     )
     (reading,), after = read(found)
-    assert (reading.at, reading.spent) == ("machine time", "20 GPU hours")
-    assert reading.comparison.sentence.startswith("g1 of slow is stronger than g2 of hex8_2p: +")
-    assert reading.comparison.sentence.endswith("One run of each says nothing about the settings.")
-    assert after == "`ringrift-node branch take-over hex8_2p slow --reason TEXT` has hex8_2p go on with it."
+    assert (reading.at, numbers_in(reading.spent)) == ("machine time", {20})
+    assert reading.players == (digest_of("ours"), digest_of("theirs"))
+    assert (reading.comparison.about, reading.comparison.verdict) == ("champions", "better")
+    assert all(name in reading.comparison.sentence for name in ("g1", "slow", "g2", GAME))
+    assert "ringrift-node branch take-over hex8_2p slow --reason" in after
 
 
 def test_before_a_branch_has_a_champion_of_its_own_both_have_the_same() -> None:
     found = family([branch("slow", status=BranchStatus.RUNNING)], "", "")
     (reading,), after = read(found)
-    assert reading.comparison.sentence == "Both have the same champion, g0 of hex8_2p."
-    assert after == "slow still plays with the champion that it began with; its first own one is compared."
+    assert reading.players == (digest_of("first"), digest_of("first"))
+    assert (reading.comparison.verdict, reading.comparison.difference) == ("undecided", 0)
+    assert "slow" in after
 
 
 def test_a_champion_that_the_branch_began_with_is_called_so() -> None:
     (reading,), _ = read(family([branch("slow")], ":14:theirs", "theirs-first:80-20", "slow:30"))
-    assert reading.comparison.sentence.startswith(
-        "g1 of hex8_2p is stronger than g0 of hex8_2p (which slow began with): +"
-    )
+    assert (reading.players, reading.comparison.verdict) == ((digest_of("first"), digest_of("theirs")), "worse")
+    assert all(name in reading.comparison.sentence for name in ("g0", "g1", "slow"))
 
 
 def test_champions_that_no_games_tie_together_are_not_compared_and_meet_next() -> None:
     made, after = read(family([branch("slow")], "slow:15:ours :14:theirs", "theirs-first:60-40"))
-    assert (made, "have not met yet" in after) == ([], True)
+    assert (made, bool(after)) == ([], True)
 
 
 def test_one_that_starts_anew_is_compared_with_its_control_run_alone() -> None:
     runs = [branch("wide", anew=True), branch("wide-control", group="wide", control=True, anew=True)]
     met = "ours-control:50-50 theirs-control:99-1"
     (reading,), after = read(family(runs, "wide:15:ours wide-control:12:control :14:theirs", met), "wide")
-    assert reading.comparison.sentence.startswith(
-        "No difference between g1 of wide and g2 of wide-control is found: +0"
-    )
-    assert "`ringrift-node abtest start hex8_2p " in after
-    assert " --fixed --games 400` halves the interval." in after
+    assert reading.players == (digest_of("ours"), digest_of("control"))
+    assert (reading.comparison.verdict, reading.comparison.difference) == ("undecided", 0)
+    players = " ".join(digest[:12] for digest in reading.players)
+    assert f"ringrift-node abtest start hex8_2p {players} --fixed --games 400" in after
 
 
 def test_one_without_a_champion_says_that_it_has_none() -> None:
     runs = [branch("wide", anew=True, status=BranchStatus.RUNNING)]
     found = family([replace(runs[0], model="")], "", "")
-    assert read(found, "wide") == ([], "hex8_2p.wide has no champion yet; once each run has one they are compared.")
+    made, after = read(found, "wide")
+    assert made == []
+    assert "hex8_2p.wide" in after
 
 
 def test_at_equal_cost_others_may_be_compared() -> None:
@@ -135,8 +138,8 @@ def test_at_equal_cost_others_may_be_compared() -> None:
     key = f"{GAME}.slow"
     dear = replace(found, standings={**found.standings, key: replace(found.standings[key], spent=spent(25, 500))})
     at_time, at_cost = read(dear)[0]
-    assert (at_time.spent, at_time.comparison.verdict) == ("15 GPU hours", "better")
-    assert (at_cost.at, at_cost.spent, at_cost.comparison.verdict) == ("cost", "400 cents", "worse")
+    assert (numbers_in(at_time.spent), at_time.comparison.verdict) == ({15}, "better")
+    assert (at_cost.at, numbers_in(at_cost.spent), at_cost.comparison.verdict) == ("cost", {400}, "worse")
 
 
 @pytest.fixture
@@ -152,15 +155,17 @@ def several() -> Family:
 def test_several_runs_of_each_tell_about_the_settings(several: Family) -> None:
     (reading,), _ = read(several, "fast")
     assert (reading.comparison.about, reading.comparison.verdict) == ("settings", "better")
-    assert reading.comparison.sentence.startswith('"fast" learns better than its parent: +')
-    assert "after 40 GPU hours" in reading.comparison.sentence
+    assert numbers_in(reading.spent) == {40}
+    assert "fast" in reading.comparison.sentence
+    assert reading.spent in reading.comparison.sentence
 
 
 def test_what_would_settle_it_is_said_once(several: Family) -> None:
     rows = several.table.standings
     close = tuple(replace(row, tally=(Tally(1, 1, 50 + n, 50, 0),)) for n, row in enumerate(rows))
     (reading,), after = read(replace(several, table=replace(several.table, standings=close)), "fast")
-    assert reading.comparison.sentence.endswith(f" {reading.comparison.settles}")
+    assert reading.comparison.settles
+    assert reading.comparison.sentence.count(reading.comparison.settles) == 1
     assert (reading.comparison.verdict, after) == ("undecided", "")
 
 
@@ -180,5 +185,5 @@ def test_a_taken_over_branch_is_compared_with_what_its_parent_had_before() -> No
     standings = {**found.standings, GAME: replace(found.standings[GAME], spent=spent(90, 900), champion=ours)}
     table = replace(found.table, models={**found.table.models, ours: moved})
     (reading,), after = read(replace(found, branches=(row,), standings=standings, table=table))
-    assert (reading.spent, reading.comparison) == ("40 GPU hours", before)
+    assert (numbers_in(reading.spent), reading.comparison) == ({40}, before)
     assert after == ""

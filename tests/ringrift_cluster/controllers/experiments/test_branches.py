@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 
+import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.controllers.evaluation.pairings import changed_at_ms
@@ -22,6 +22,7 @@ from statemachine.schema.branches import BranchStatus
 from tests.statemachine.experiments import test_branches as branch_tests
 from tests.statemachine.experiments import test_populations as populations
 from tests.support.fleet import Fleet
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import CONFIG, claimed, failed, item, setting
 
 GAME = "connect4_2p"
@@ -145,12 +146,13 @@ def test_a_branch_says_why_it_learns_nothing():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", {"selfplay.ahead_games": "2000"}))
     row = fleet.state.branches[SLOW]
     assert trouble(fleet.state, row) == ""
-    for enabled, said in ((False, f"config/{GAME} is not enabled"), (True, "")):
+    for enabled in (False, True):
         fleet.apply(setting(f"config/{GAME}", replace(fleet.state.configs()[GAME], enabled=enabled)))
-        assert trouble(fleet.state, row) == said
+        reason = trouble(fleet.state, row)
+        assert (reason == "") if enabled else (f"config/{GAME}" in reason)
     while not fleet.state.index.failed.get(("selfplay", SLOW)):
         fail(fleet, SLOW)
-    assert "selfplay item" in trouble(fleet.state, row)
+    assert any(work in trouble(fleet.state, row) for _, work in fleet.state.index.failed["selfplay", SLOW])
     assert "no such rate" in trouble(fleet.state, row)
     config = fleet.state.config(GAME)
     slower = replace(config.training, games_between=3_000)
@@ -160,7 +162,7 @@ def test_a_branch_says_why_it_learns_nothing():
             replace(config, selfplay=replace(config.selfplay, ahead_games=9_000), training=slower),
         )
     )
-    assert "its changes do not fit config/connect4_2p as it is now: " in trouble(fleet.state, row)
+    assert all(name in trouble(fleet.state, row) for name in (f"config/{GAME}", "ahead_games"))
     assert idle_stage(fleet.state, SLOW, fleet.state.config(SLOW), "selfplay") == trouble(fleet.state, row)
     fleet.apply(EndBranch(SLOW, "cancelled", "enough"))
     assert trouble(fleet.state, fleet.state.branches[SLOW]) == ""
@@ -170,7 +172,8 @@ def test_a_branch_waits_for_its_parent_to_be_enabled_and_names_the_setting_that_
     cluster = populations.population()
     cluster.do(setting(f"config/{CONFIG}", branch_tests.config(enabled=False)))
     said = idle_stage(cluster.state, populations.WEAK, cluster.state.config(populations.WEAK), "training")
-    assert said == f"config/{CONFIG} is not enabled"
+    assert f"config/{CONFIG}" in said
+    assert populations.WEAK not in said
 
 
 def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
@@ -182,4 +185,5 @@ def test_a_branch_whose_machine_time_is_used_says_also_what_failed():
         if (row := fleet.state.branches[SLOW]).finished_at_ms:
             break
     assert row.status is BranchStatus.COMPLETED
-    assert re.match("it has used its .* hours of machine time; its last .*no such rate", row.reason)
+    assert "no such rate" in row.reason
+    assert pytest.approx(20_000 / 3_600_000, rel=0.01) in list(numbers_in(row.reason))

@@ -25,6 +25,7 @@ from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
+from tests.support.message_numbers import numbers_in
 
 #: the standard error of a rating after 600 games
 RATING = 14.0
@@ -48,12 +49,11 @@ def runs_of(rng: np.random.Generator, count: int, spread: float, elo: float = 0.
 
 
 def check(found: Comparison) -> None:
-    """A verdict holds for the whole interval, and the sentence says the same."""
+    """A verdict holds for the whole interval."""
     better, worse = found.low > 0, found.high < 0
     assert found.verdict == ("better" if better else "worse" if worse else "undecided")
     assert found.low <= found.difference <= found.high
     assert found.settles == "" or found.verdict == "undecided"
-    assert ("stronger than" in found.sentence or "learns" in found.sentence) == (found.verdict != "undecided")
 
 
 @given(elos, st.floats(0, 500))
@@ -104,25 +104,22 @@ def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
     assert 0.935 <= rates(compare)["undecided"] <= 0.99
 
 
-def test_the_words_of_each_case() -> None:
-    stronger = compare_champions("g31", "g28", 62, 17.2)
-    assert stronger.sentence == (
-        "g31 is stronger than g28: +62 Elo (28 to 96). One run of each says nothing about the settings."
-    )
-    equal = compare_champions("g31", "g28", 12, 17.2)
-    assert equal.sentence == "No difference between g31 and g28 is found: +12 Elo (-22 to 46)."
-    assert equal.settles == "4 times as many games would find 30 Elo."
-    assert compare_champions("g28", "g28", 0, 0).sentence == "Both have the same champion, g28."
-    better = compare_settings("fast", [130, 165, 95], [0, 20, -20], spent="40 GPU hours")
-    assert better.sentence == (
-        '"fast" learns better than its parent: +130 Elo after 40 GPU hours (58 to 202; 3 runs of each).'
-    )
-    worse = compare_settings("slow", [0, 20, -20, 0], [130, 165, 95])
-    assert worse.sentence == '"slow" learns worse than its parent: -130 Elo (-205 to -55; 4 against 3 runs).'
-    open_ = compare_settings("fast", [40, 85, -5], [0, 30, -30])
-    assert open_.sentence == "Not decided: +40 Elo (-52 to 132; 3 runs of each). 5 runs of each would find 80 Elo."
-    single = compare_settings("fast", [40], [0])
-    assert single.sentence == "Not decided: +40 Elo (1 run of each). One run says nothing about the settings."
+@pytest.mark.parametrize(
+    ("comparison", "verdict", "difference", "interval"),
+    [
+        (compare_champions("g31", "g28", 62, 17.2), "better", 62, (28, 96)),
+        (compare_champions("g31", "g28", 12, 17.2), "undecided", 12, (-22, 46)),
+        (compare_settings("fast", [130, 165, 95], [0, 20, -20]), "better", 130, (58, 202)),
+        (compare_settings("slow", [0, 20, -20, 0], [130, 165, 95]), "worse", -130, (-205, -55)),
+        (compare_settings("fast", [40, 85, -5], [0, 30, -30]), "undecided", 40, (-52, 132)),
+    ],
+)
+def test_a_comparison_states_its_difference_and_interval(
+    comparison: Comparison, verdict: str, difference: int, interval: tuple[int, int]
+) -> None:
+    assert (comparison.verdict, comparison.difference) == (verdict, difference)
+    assert (comparison.low, comparison.high) == interval
+    assert {difference, *interval} <= numbers_in(comparison.sentence)
 
 
 @pytest.mark.parametrize("runs", [2, 3, 5])

@@ -43,7 +43,7 @@ class Tuning(fleet.Fleet):
             self.turn()
             if self.state.searches[name].status != "running":
                 break
-        assert self.state.searches[name].reason == "its 2 generations are over"
+        assert (self.state.searches[name].status, self.state.searches[name].generation) == ("completed", 2)
         best = dict(zip((one.name for one in SPACE), self.state.searches[name].best.candidate, strict=True))
         return digest_of(heuristic_weights.encode(best))
 

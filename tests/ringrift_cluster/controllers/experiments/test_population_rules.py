@@ -128,23 +128,25 @@ def test_a_value_that_is_no_number_is_drawn_anew() -> None:
     assert {vary(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
 
 
-@pytest.mark.parametrize(
-    ("text", "problem"),
-    [
-        ("1e-4", "a range is lr=LOW..HIGH, and choices are lr=A|B"),
-        ("x..3", "low 'x' is no number"),
-        ("5..2", "low must be below high"),
-        ("0.0..1.0,log", "low must be above 0"),
-        ("0,1..0,5", "write lr=0.1..0.5 with points"),
-        ("1..9,lg", "known are log, "),
-        ("1..9,start=3", "leave out start"),
-        ("0..1", "write 0.0..1.0 for what lies between, or 0|1"),
-        ("a|a", "needs two different choices"),
-        ("1..1e300", "below 1e15"),
-        ("1.0..1.0000000001,log", "differ in their first nine digits"),
-    ],
-)
-def test_a_range_that_is_none_says_what_is_wrong(text: str, problem: str) -> None:
-    with pytest.raises(ValueError, match=re.escape(problem)) as said:
+#: each invalid range, and a valid one that differs only in the mistake
+INVALID_RANGES = {
+    "1e-4": "1e-4..1e-2",
+    "x..3": "1..3",
+    "5..2": "2..5",
+    "0.0..1.0,log": "0.1..1.0,log",
+    "0,1..0,5": "0.1..0.5",
+    "1..9,lg": "1..9,log",
+    "1..9,start=3": "1..9",
+    "0..1": "0.0..1.0",
+    "a|a": "a|b",
+    "1..1e300": "1..1e14",
+    "1.0..1.0000000001,log": "1.0..1.001,log",
+}
+
+
+@pytest.mark.parametrize(("text", "corrected"), INVALID_RANGES.items())
+def test_an_invalid_range_is_rejected_with_its_name_and_text(text: str, corrected: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(text)) as error:
         varied_setting("lr", text)
-    assert str(said.value).startswith(f"lr={text!r}: ")
+    assert "lr" in str(error.value)
+    assert varied_setting("lr", corrected).name == "lr"

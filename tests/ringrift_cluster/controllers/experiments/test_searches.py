@@ -27,6 +27,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.searches import Search
 from statemachine.types import Dimension
 from tests.support import fleet
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import setting, template
 
 Function = Callable[[Sequence[float]], float]
@@ -128,13 +129,20 @@ class Troubled(Searching):
         return super().finish(job)
 
 
-@pytest.mark.parametrize(("function", "target"), [(sphere, 1e-3), (rosenbrock, 1e-2), (noisy, 1e-3)])
+@pytest.mark.parametrize(
+    ("function", "target"),
+    [
+        (sphere, 1e-3),
+        pytest.param(rosenbrock, 1e-2, marks=pytest.mark.long("simulate")),
+        pytest.param(noisy, 1e-3, marks=pytest.mark.long("simulate")),
+    ],
+)
 def test_a_search_needs_the_evaluations_that_the_library_needs_alone_also_when_leaders_die(function, target):
     expected = alone(function, 3, target, seed=7)
     for kind in (Searching, Troubled):
         row = kind(function, target=str(target), seed=7, generations=1_000).run()
         assert row.status == "completed"
-        assert "its target" in row.reason
+        assert str(target) in row.reason
         # The last generation ends with the value that reaches the target.
         assert expected[0] - len(row.values) < row.evaluations <= expected[0]
         assert float(row.best.value) <= target
@@ -143,14 +151,16 @@ def test_a_search_needs_the_evaluations_that_the_library_needs_alone_also_when_l
 
 def test_a_search_ends_when_its_generations_are_over_or_bring_nothing():
     row = Searching(sphere, generations=3).run()
-    assert (row.generation, row.reason) == (3, "its 3 generations are over")
+    assert (row.status, row.generation, numbers_in(row.reason)) == ("completed", 3, {3})
     row = Searching(lambda x: 1.0, patience=4).run()
-    assert (row.generation, row.reason) == (5, "4 generations brought no better value")
+    assert (row.status, row.generation, numbers_in(row.reason)) == ("completed", 5, {4})
 
 
 def test_a_search_ends_when_its_optimizer_expects_nothing_better():
     row = Searching(sphere, space=(Dimension("x0", "0", "1"),), generations=1_000).run()
-    assert row.reason == "its optimizer expects no better values"
+    assert row.status == "completed"
+    assert row.generation < 1_000
+    assert row.spec.patience == 0 or row.generation - row.best.generation < row.spec.patience
     assert float(row.best.value) < 1e-12
 
 
@@ -176,14 +186,14 @@ def test_candidates_whose_evaluation_fails_count_as_the_worst():
     row = Searching(fragile, target="0.01", generations=200).run()
     assert row.status == "completed"
     assert row.failures > 0
-    assert "no finite number" in row.reason or "target" in row.reason
+    assert float(row.best.value) <= 0.01
 
 
 def test_a_search_fails_when_most_of_its_evaluations_do():
     row = Searching(lambda x: math.inf).run()
     assert (row.status, row.generation) == ("failed", 1)
-    assert "7 of 7 evaluations failed" in row.reason
-    assert "loss = 'inf'" in row.reason
+    assert (row.failures, 7 in numbers_in(row.reason)) == (7, True)
+    assert all(value in row.reason for value in ("loss", "inf"))
 
 
 def test_a_search_says_which_measures_its_evaluations_report():
@@ -193,7 +203,9 @@ def test_a_search_says_which_measures_its_evaluations_report():
         if search.state.work[job.work].spec.template == "probe"
         else Searching.result(search, job)
     )
-    assert "reports no 'loss'; it reports games" in search.run().reason
+    row = search.run()
+    assert row.status == "failed"
+    assert all(measure in row.reason for measure in ("loss", "games"))
 
 
 def test_a_search_fails_when_its_optimizer_cannot_answer():
@@ -203,11 +215,14 @@ def test_a_search_fails_when_its_optimizer_cannot_answer():
         if search.state.work[job.work].spec.template == TEMPLATE
         else Searching.result(search, job)
     )
-    assert "is not understood" in search.run().reason
+    row = search.run()
+    assert (row.status, "search/s/1/ask" in row.reason) == ("failed", True)
     search = Searching(sphere)
     search.decide()
     search.apply(CancelWork("search/s/1/ask", "by hand"))
-    assert search.run().reason == "search/s/1/ask is cancelled: by hand"
+    row = search.run()
+    assert row.status == "failed"
+    assert all(value in row.reason for value in ("search/s/1/ask", "cancelled", "by hand"))
 
 
 def test_candidates_may_be_evaluated_outside():

@@ -39,7 +39,7 @@ async def running(collector: HeartbeatCollector) -> AsyncIterator[None]:
 
 async def test_beats_that_arrive_together_leave_as_one_command() -> None:
     replica = await joined("a", "b", "c")
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     waiting = [asyncio.create_task(collector.record(Beat(name, 1))) for name in "abc"]
     await asyncio.sleep(0)
     async with running(collector):
@@ -52,7 +52,7 @@ async def test_beats_that_arrive_together_leave_as_one_command() -> None:
 
 async def test_a_newer_beat_of_one_peer_replaces_the_one_that_waits_and_answers_both() -> None:
     replica = await joined("a")
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     facts = PeerFacts(cpu_slots=3)
     first = asyncio.create_task(collector.record(Beat("a", 1, facts)))
     await asyncio.sleep(0)
@@ -79,13 +79,13 @@ async def test_a_newer_beat_of_one_peer_replaces_the_one_that_waits_and_answers_
 )
 async def test_a_beat_that_cannot_enter_the_log_is_refused_and_takes_no_other_with_it(beat: Beat) -> None:
     replica = await joined("a", "b")
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     good = asyncio.create_task(collector.record(Beat("a", 1)))
     bad = asyncio.create_task(collector.record(beat))
     await asyncio.sleep(0)
     async with running(collector):
         assert await good > 0
-        with pytest.raises(Refused, match="'b' cannot enter the log") as refused:
+        with pytest.raises(Refused, match=r"\bb\b") as refused:
             await bad
     assert refused.value.code == Code.INVALID
 
@@ -95,7 +95,7 @@ async def test_a_beat_that_cannot_enter_the_log_is_refused_and_takes_no_other_wi
 )
 async def test_a_beat_the_law_does_not_take_is_refused_alone(beat: Beat, code: Code) -> None:
     replica = await joined("a", "b")
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     refused = asyncio.create_task(collector.record(beat))
     taken = asyncio.create_task(collector.record(Beat("b", 1)))
     await asyncio.sleep(0)
@@ -114,7 +114,7 @@ async def test_a_beat_that_waited_too_long_for_its_turn_is_dropped_and_said_so()
     await asyncio.sleep(0)
     now = STALE_S + 1
     async with running(collector):
-        with pytest.raises(NoLeader, match="heartbeat of 'a'"):
+        with pytest.raises(NoLeader, match="'a'"):
             await late
     assert replica.proposed == []
 
@@ -122,7 +122,7 @@ async def test_a_beat_that_waited_too_long_for_its_turn_is_dropped_and_said_so()
 async def test_without_a_leader_nobody_is_acknowledged() -> None:
     replica = await joined("a")
     replica.refusing = NoLeader("nobody leads")
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     async with running(collector):
         with pytest.raises(NoLeader):
             await collector.record(Beat("a", 1))
@@ -131,7 +131,7 @@ async def test_without_a_leader_nobody_is_acknowledged() -> None:
 async def test_heartbeats_full_of_progress_never_make_a_command_that_is_too_large() -> None:
     names = [f"n{n}" for n in range(120)]
     replica = await joined(*names)
-    collector = HeartbeatCollector(replica, every_s=0.0)
+    collector = HeartbeatCollector(replica, every_s=0.0, monotonic_s=lambda: 0.0)
     told = tuple(JobProgress(f"selfplay-hex8_2p-{k}.1", k, {"games": k, "positions": 9 * k}) for k in range(64))
     waiting = [asyncio.create_task(collector.record(Beat(name, 1, None, told))) for name in names]
     await asyncio.sleep(0)

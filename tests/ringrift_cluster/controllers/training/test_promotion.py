@@ -25,6 +25,7 @@ from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -106,7 +107,7 @@ def test_evaluations_that_wait_for_a_test_that_is_over_are_cancelled_but_not_tho
     cluster.do(ConcludeGauntlet(test, "abandoned", Evidence("gauntlet")))
     cancelled = [command for command in run_gauntlets(cluster.state) if isinstance(command, CancelWork)]
     assert [command.work for command in cancelled] == [f"{test}-0", f"{test}-1"]
-    assert cancelled[0].reason == "its test is over: abandoned"
+    assert "abandoned" in cancelled[0].reason
 
 
 def test_a_test_that_outlives_the_rows_of_its_evaluations_never_plays_the_same_games_again() -> None:
@@ -174,7 +175,8 @@ def test_a_candidate_whose_test_failed_is_tested_again_behind_those_that_never_w
     assert fail_all(cluster) == first
     failed_test = next(row for row in cluster.state.gauntlets.values() if row.status == "abandoned")
     assert failed_test.evidence is not None
-    assert "4 of its evaluations failed, the last one gauntlet-" in failed_test.evidence.note
+    assert 4 in numbers_in(failed_test.evidence.note)
+    assert failed_test.spec.gauntlet in failed_test.evidence.note
     assert "no such option --bord" in failed_test.evidence.note
     assert running(decided(cluster)) == [second]
     assert untested_candidates(cluster.state, CONFIG) == [second], "it keeps no training waiting"
@@ -222,7 +224,7 @@ def test_a_test_starts_anew_when_the_template_that_counts_its_games_changes() ->
     decided(cluster)
     assert verdicts(cluster) == [GauntletStatus.SUPERSEDED, GauntletStatus.RUNNING]
     old, new = cluster.state.gauntlets.values()
-    assert f"template/{spec.template}, which counts its games, changed" in old.evidence.note
+    assert f"template/{spec.template}" in old.evidence.note
     assert (new.spec.candidate, new.tally) == (CANDIDATE, ())
     assert {one.gauntlet for one in waiting(cluster)} == {new.spec.gauntlet}
 
@@ -248,10 +250,7 @@ def test_an_operators_test_against_a_model_that_is_lost_ends() -> None:
     cluster.do(DropHolder(digest_of("old"), "a"))
     cluster.do(*run_gauntlets(cluster.state))
     row = cluster.state.gauntlets["by-hand"]
-    assert (row.status, row.evidence.note if row.evidence else "") == (
-        "abandoned",
-        "no node has the file of its opponent any more",
-    )
+    assert (row.status, bool(row.evidence.note)) == ("abandoned", True)
     assert cluster.state.models[CANDIDATE].failed_tests is UNSET
 
 

@@ -12,6 +12,7 @@ from statemachine.schema.cluster import Event
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from tests.support.fleet import Fleet
+from tests.support.message_numbers import numbers_in
 
 KEY = "connect4_2p"
 #: watches have what selfplay leaves that a training needs
@@ -37,7 +38,8 @@ def test_a_champion_that_loses_to_the_one_before_it_gives_its_place_back_once() 
     fleet = Fleet(peers=WIDE, score=lambda work: 1 if work.startswith(f"watch-{KEY}-g1-") else 3)
     loser = weak_once(fleet)
     (event,) = rollbacks(fleet)
-    assert event.detail["reason"].startswith("it took 50 points in 200 games against the champion before it: watch-")
+    assert {50, 200} <= numbers_in(event.detail["reason"])
+    assert f"watch-{KEY}-g1-" in event.detail["reason"]
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert "rolled_back" in [alarm.kind for alarm in alarms(fleet.state)]
     for _ in range(60):

@@ -20,6 +20,7 @@ from statemachine.evaluation.elo import target_reached
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -61,7 +62,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
     games = pairs(f"{NEW}@policy-only", "random", wins=10 * wins, losses=100 - 10 * wins)
     cluster.do(RecordMatch("m", CONFIG, games))
     assert bool(queue_selfplay(cluster.state)) is queued
-    assert ("`target_elo` is 600" in target_reached(cluster.state, CONFIG)) is not queued
+    assert (600 in numbers_in(target_reached(cluster.state, CONFIG))) is not queued
     assert [*queue_selfplay(cluster.restored().state)] == [*queue_selfplay(cluster.state)]
 
 

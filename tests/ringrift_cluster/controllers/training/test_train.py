@@ -96,7 +96,9 @@ def test_where_games_come_before_the_first_model_training_waits_for_it() -> None
     cluster.do(item("g"), claimed("c", "a", work_types=("selfplay",)))
     cluster.do(completed("g", 5_000, outputs=(games_file("g", 5_000),)))
     assert queue_training(cluster.state) == []
-    assert idle_stage(cluster.state, CONFIG, cluster.state.configs()[CONFIG], "training") == "waits for the first model"
+    config = cluster.state.configs()[CONFIG]
+    training, selfplay = (idle_stage(cluster.state, CONFIG, config, stage) for stage in ("training", "selfplay"))
+    assert training == selfplay != "", "both stages wait for the first model"
     cluster.do(RegisterArtifact(digest_of("m"), 1_000, "model", CONFIG, "a"))
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
     assert inputs(wanted(cluster))[1] == digest_of("m")
@@ -227,10 +229,8 @@ def test_a_training_whose_export_failed_for_good_is_cancelled_with_its_reason() 
     assert [command.work for command in commands if isinstance(command, CancelWork)] == [training.work, pack.work]
     command = commands[0]
     assert isinstance(command, CancelWork)
-    assert (command.work, command.reason) == (
-        training.work,
-        f"{export.work} is failed: all 1 attempts failed; the last one said: no games",
-    )
+    assert export.work in command.reason
+    assert "no games" in command.reason
     cluster.do(*commands)
     assert queue_training(cluster.state) == [], "there is time to repair it"
 

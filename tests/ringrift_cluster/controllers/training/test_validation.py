@@ -22,6 +22,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from tests.support.fleet import Fleet
+from tests.support.message_numbers import numbers_in
 from tests.support.state_machine import digest_of
 
 KEY = "connect4_2p"
@@ -39,7 +40,7 @@ def learning(**options: object) -> Fleet:
 def finish(fleet: Fleet, job: Job) -> None:
     """Complete a job, unless it has to read the noise."""
     if any(i.digest == NOISE for i in fleet.state.work[job.work].spec.inputs):
-        error = "The model a is not a model file."
+        error = "bad magic number"
         fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", error, 1))
     else:
         fleet.finish(job)
@@ -64,7 +65,7 @@ def test_a_file_that_is_no_model_is_refused_within_seconds_and_holds_up_nobody()
     assert fleet.state.now_ms - began < 30_000
     row = fleet.state.models[NOISE]
     assert row.evidence is not None
-    assert "The model a is not a model file." in row.evidence.note
+    assert "bad magic number" in row.evidence.note
     assert not any(test.spec.candidate == NOISE for test in fleet.state.gauntlets.values())
     assert fleet.refused == []
 
@@ -147,7 +148,8 @@ def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it
         refused = next(rejected, None)
     assert refused.evidence is not None
     assert refused.config == KEY
-    assert refused.evidence.note.startswith("it took 10 points in 40 games against random, the champion ")
+    assert {10, 40} <= numbers_in(refused.evidence.note)
+    assert "random" in refused.evidence.note
 
 
 def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: Collection[str] = (), most: int) -> None:
@@ -189,7 +191,7 @@ def test_models_of_an_empty_config_wait_while_the_program_fails_for_all_and_then
     for _ in range(5):
         turns(fleet, failing=failing, most=20)
         fleet.beat(step_ms=600_000)
-    assert f"of {KEY}" in failed_tests(fleet)
+    assert KEY in failed_tests(fleet)
     assert "cannot open engine.so" in failed_tests(fleet)
     assert {fleet.state.models[digest].status for digest in given} == {ModelStatus.CANDIDATE}
     stages = {
