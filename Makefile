@@ -142,7 +142,7 @@ old-python: $(STAMP) ## fleet install on a machine that has only Python 3.10; do
 fuzz: $(STAMP) ## hostile requests and connections, longer than make test: EXAMPLES=100
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
-		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/api/test_connections.py \
+		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py \
 		tests/cluster/test_crowd.py
 
 bench: $(STAMP) $(VENV)/.bench ## ours, etcd and PostgreSQL in one sitting, ten minutes (ARGS="etcd propose" for parts)

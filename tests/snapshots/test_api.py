@@ -19,8 +19,6 @@ from ringrift_cluster.security.tls import Tls, TlsError, TlsFiles
 from statemachine.commands.artifacts import RegisterArtifact
 from statemachine.commands.cluster import PauseCluster
 from statemachine.replica import NEVER_MS
-from tests.ringrift_cluster.api import test_pipeline as pipelines
-from tests.ringrift_cluster.api import test_voter_list as voters
 from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     CHAMPION,
     CONFIG,
@@ -33,6 +31,8 @@ from tests.ringrift_cluster.api.conftest import (  # noqa: F401 - fixtures
     services,
 )
 from tests.ringrift_cluster.api.guarded import bearer
+from tests.ringrift_cluster.api.routes import test_pipeline as pipelines
+from tests.ringrift_cluster.api.routes import test_voters as voters
 from tests.support.memory_replica import MemoryReplica
 from tests.support.pki import Authority
 

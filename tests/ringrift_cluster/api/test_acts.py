@@ -17,7 +17,7 @@ from statemachine.commands.cluster import PauseCluster, RaiseFeatureLevel, Recor
 from statemachine.replica import NoLeader
 from statemachine.types import Scope
 from tests.ringrift_cluster.api.guarded import ROOT, bearer, proposed
-from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
+from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.ringrift_cluster.api.test_openapi import KNOWN
 from tests.support.endpoints import ENDPOINTS, Endpoint
 from tests.support.memory_replica import MemoryReplica

@@ -79,7 +79,7 @@ EXPECTED = {
     "POST /admin/feature-level": 400,
     "POST /admin/shutdown": 202,
     "POST /admin/restart": 202,
-    # Channels and trials want real ones: tests/ringrift_cluster/api/test_relay.py
+    # Channels and trials want real ones: tests/ringrift_cluster/api/routes/test_relay.py
     "GET /relay/channel": 400,
     "POST /relay/answers/{answer_id}": 404,
     "POST /workload/try": 404,

@@ -1,4 +1,4 @@
-"""The scope of every route. `test_authorization.py` checks that each route enforces the scope that it declares."""
+"""The scope of every route. `test_authorizer.py` checks that each route enforces the scope that it declares."""
 
 from __future__ import annotations
 

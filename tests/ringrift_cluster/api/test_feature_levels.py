@@ -19,7 +19,7 @@ from statemachine.commands.searches import BeginGeneration, StartSearch
 from statemachine.commands.work import AddWork2, AddWork3
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.ringrift_cluster.api.refusals import RAISE_LEVEL
-from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
+from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 
 GAMES = {"game_id": "g1", "wins_a": 1, "wins_b": 1}

@@ -41,7 +41,7 @@ from tests.support.shapes import shapes
 PEER_OF_THE_NEXT_RELEASE = JoinPeer(
     "gpu-1", PEER.incarnation, PEER.boot_id, "follower", PEER.address, replace(PEER.facts, feature_level=3)
 )
-SHIPPED = Path(__file__).parents[3] / "deploy" / "templates"
+SHIPPED = Path(__file__).parents[4] / "deploy" / "templates"
 
 
 async def test_a_shutdown_is_begun_and_answered(client: httpx.AsyncClient, orders: list[ShutdownOrder]) -> None:

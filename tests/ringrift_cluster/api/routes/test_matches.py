@@ -7,7 +7,7 @@ import httpx
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
 from tests.ringrift_cluster.api.conftest import CONFIG
-from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
+from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import pairs
 

@@ -10,7 +10,7 @@ from ringrift_cluster.config import settings_profiles
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.searches import BeginGeneration
 from tests.ringrift_cluster.api.refusals import assert_refused
-from tests.ringrift_cluster.api.test_admin import PEER_OF_THE_NEXT_RELEASE
+from tests.ringrift_cluster.api.routes.test_admin import PEER_OF_THE_NEXT_RELEASE
 from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import setting
 

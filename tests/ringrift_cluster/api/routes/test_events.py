@@ -136,7 +136,7 @@ async def test_what_no_event_can_match_is_refused_at_once(client: httpx.AsyncCli
 
 
 def test_the_kinds_of_events_are_those_that_the_state_machine_emits() -> None:
-    home = Path(__file__).parents[3]
+    home = Path(__file__).parents[4]
     calls = (
         node
         for path in (home / "statemachine").rglob("*.py")
