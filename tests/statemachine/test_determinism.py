@@ -106,7 +106,15 @@ def test_a_history_replays_the_same_under_other_hash_seeds_and_through_a_snapsho
 
 
 @pytest.mark.many_cases
-@pytest.mark.parametrize("at", [1, 2, 777, ENTRIES - 1])
+@pytest.mark.parametrize(
+    "at",
+    [
+        pytest.param(1, marks=pytest.mark.long("fuzz")),
+        2,
+        777,
+        pytest.param(ENTRIES - 1, marks=pytest.mark.long("fuzz")),
+    ],
+)
 def test_the_place_of_the_snapshot_does_not_matter(runs, at):
     assert digests(replay(runs[0].log, detour_at=at)) == runs[0].digests
 

@@ -54,27 +54,29 @@ def imported(path: Path) -> set[str]:
     return found
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda p: p.name)
-def test_a_module_of_the_state_machine_imports_only_pure_things(path: Path):
-    names = imported(path)
-    assert not names & BANNED
-    assert names <= {"msgspec", "statemachine"} | set(sys.stdlib_module_names)
+def test_a_module_of_the_state_machine_imports_only_pure_things():
+    for path in MODULES:
+        names = imported(path)
+        assert not names & BANNED, path
+        assert names <= {"msgspec", "statemachine"} | set(sys.stdlib_module_names), path
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda p: p.name)
-def test_a_module_of_the_state_machine_calls_nothing_that_differs_between_processes(path: Path):
-    called = {n.func.id for n in nodes(path) if isinstance(n, ast.Call) and isinstance(n.func, ast.Name)}
-    assert not called & BANNED_CALLS
+def test_a_module_of_the_state_machine_calls_nothing_that_differs_between_processes():
+    for path in MODULES:
+        called = {n.func.id for n in nodes(path) if isinstance(n, ast.Call) and isinstance(n.func, ast.Name)}
+        assert not called & BANNED_CALLS, path
 
 
-@pytest.mark.parametrize("path", [p for p in MODULES if p.name not in FLOAT_MODULES], ids=lambda p: p.name)
-def test_a_module_of_the_state_machine_uses_no_floating_point(path: Path):
-    for node in nodes(path):
-        where = f"{path.name}:{getattr(node, 'lineno', 0)}"
-        assert not (isinstance(node, ast.Constant) and isinstance(node.value, float | complex)), where
-        assert not (isinstance(node, ast.Name) and node.id == "float"), where
-        assert not (isinstance(node, ast.BinOp | ast.AugAssign) and isinstance(node.op, ast.Div)), where
-        assert not (isinstance(node, ast.ImportFrom) and node.module == "math"), where
+def test_a_module_of_the_state_machine_uses_no_floating_point():
+    for path in [p for p in MODULES if p.name not in FLOAT_MODULES]:
+        for node in nodes(path):
+            if not isinstance(node, ast.Constant | ast.Name | ast.BinOp | ast.AugAssign | ast.ImportFrom):
+                continue
+            where = f"{path}:{node.lineno}"
+            assert not (isinstance(node, ast.Constant) and isinstance(node.value, float | complex)), where
+            assert not (isinstance(node, ast.Name) and node.id == "float"), where
+            assert not (isinstance(node, ast.BinOp | ast.AugAssign) and isinstance(node.op, ast.Div)), where
+            assert not (isinstance(node, ast.ImportFrom) and node.module == "math"), where
 
 
 def makes_a_set(node: ast.expr) -> bool:
@@ -85,17 +87,25 @@ def makes_a_set(node: ast.expr) -> bool:
     return isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in ("set", "frozenset")
 
 
-@pytest.mark.parametrize("path", MODULES, ids=lambda p: p.name)
-def test_a_module_of_the_state_machine_never_goes_through_a_set_in_the_order_of_its_hashes(path: Path):
+def test_a_module_of_the_state_machine_never_goes_through_a_set_in_the_order_of_its_hashes():
     """A set may be asked what it holds; where its order shows, it is sorted first."""
-    for node in nodes(path):
-        loops = [node.iter] if isinstance(node, ast.For | ast.comprehension) else []
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in ("list", "tuple", "iter"):
-            loops += node.args
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr in ("join", "extend"):
-            loops += node.args
-        for looped in loops:
-            assert not makes_a_set(looped), f"{path.name}:{looped.lineno}"
+    for path in MODULES:
+        for node in nodes(path):
+            loops = [node.iter] if isinstance(node, ast.For | ast.comprehension) else []
+            if (
+                isinstance(node, ast.Call)
+                and isinstance(node.func, ast.Name)
+                and node.func.id in ("list", "tuple", "iter")
+            ):
+                loops += node.args
+            if (
+                isinstance(node, ast.Call)
+                and isinstance(node.func, ast.Attribute)
+                and node.func.attr in ("join", "extend")
+            ):
+                loops += node.args
+            for looped in loops:
+                assert not makes_a_set(looped), f"{path}:{looped.lineno}"
 
 
 def types_in(kind: msgspec.inspect.Type) -> list[msgspec.inspect.Type]:

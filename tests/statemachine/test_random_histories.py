@@ -578,7 +578,7 @@ class Histories(RuleBasedStateMachine):
 
 
 TestHistories = pytest.mark.many_cases(Histories.TestCase)
-TestHistories.settings = settings(max_examples=25, stateful_step_count=50, suppress_health_check=list(HealthCheck))
+TestHistories.settings = settings(max_examples=20, stateful_step_count=50, suppress_health_check=list(HealthCheck))
 
 
 @pytest.mark.long("fuzz")

@@ -38,7 +38,9 @@ def test_elo_and_score_are_two_names_of_one_thing():
 
 
 @pytest.mark.many_cases
-@pytest.mark.parametrize("elo", [0, 100, 400])
+@pytest.mark.parametrize(
+    "elo", [pytest.param(0, marks=pytest.mark.long("fuzz")), pytest.param(100, marks=pytest.mark.long("fuzz")), 400]
+)
 def test_the_true_difference_is_within_the_interval_as_often_as_said(elo: int):
     rng = Random(elo)
     found = [difference(groups(elo, 50, rng), 0.05) for _ in range(1_000)]

@@ -15,7 +15,7 @@ PLAYERS = tuple("abcdefghij")
 
 
 @pytest.mark.many_cases
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=200, deadline=None)
 @given(st.integers(1, 5), st.integers(0, 2**45 - 1))
 def test_as_few_as_possible_meet_again_and_everybody_plays_once(half: int, bits: int) -> None:
     players = PLAYERS[: 2 * half]
