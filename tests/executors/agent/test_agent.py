@@ -28,7 +28,7 @@ from statemachine.state import State
 from statemachine.types import Needs
 from tests.executors.agents import GAMES, OPTIONS, UNTIL_GO, WAIT, node, program
 from tests.executors.machine.gpu.test_nvml import ScriptedGpus
-from tests.executors.memory import MemoryCluster, eventually
+from tests.executors.memory import QUICK, MemoryCluster, eventually
 
 
 async def test_losing_the_cluster_ends_no_job_before_its_lease(tmp_path: Path) -> None:
@@ -89,6 +89,7 @@ async def test_a_replaced_process_stops_and_says_so(tmp_path: Path) -> None:
 
 async def test_a_peer_that_was_forgotten_joins_again(tmp_path: Path) -> None:
     async with node(tmp_path) as one:
+        await eventually(lambda: one.agent.context.timing == QUICK)
         del one.cluster.state.tables["peers"]["n1"]
         await eventually(lambda: "n1" in one.cluster.state.peers)
 
@@ -121,6 +122,7 @@ class ClockAhead(HostClock):
 async def test_a_node_that_cannot_read_says_that_it_is_not_ready_and_takes_it_back(tmp_path: Path) -> None:
     clock = ClockAhead()
     async with node(tmp_path, clock=clock) as one:
+        await eventually(lambda: one.agent.context.timing == QUICK)
         facts = lambda: one.cluster.state.peers["n1"].facts  # noqa: E731
         assert facts().not_ready == ""
 

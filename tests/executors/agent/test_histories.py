@@ -9,6 +9,8 @@ import signal
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.jobs import StopJob
 from statemachine.commands.work import AddWork, CancelWork, PlaceWork
@@ -20,9 +22,6 @@ from statemachine.settings.templates import Restart
 from tests.executors.agents import Node, program, run, strays_of
 from tests.executors.memory import MemoryCluster, eventually
 
-ITEMS = 20
-#: rolls of the dice; what is left then ends in peace, however slow the machine is
-ROLLS = 250
 TIMING = Timing(
     heartbeat_ms=100,
     suspect_after_ms=60_000,
@@ -79,7 +78,7 @@ async def trouble(one: Node, dice: random.Random) -> None:
     elif roll < 0.21:
         cluster.lose_answers = 1
     elif roll < 0.23:
-        cluster.apply(CancelWork(f"w{dice.randrange(ITEMS)}", "a test"))
+        cluster.apply(CancelWork(f"w{dice.randrange(len(cluster.state.work))}", "a test"))
     elif roll < 0.25:
         # An agent that has just started sends no heartbeats: it asks to join.
         refused, cluster.cut = cluster.refused + cluster.refused_proposals, True
@@ -87,7 +86,12 @@ async def trouble(one: Node, dice: random.Random) -> None:
         cluster.cut = False
 
 
-def test_whatever_happens_every_item_ends_once_and_no_process_is_left(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("items", "max_rolls"), [(6, 60), pytest.param(20, 250, marks=pytest.mark.long("chaos"))])
+def test_whatever_happens_every_item_ends_once_and_no_process_is_left(
+    tmp_path: Path, items: int, max_rolls: int
+) -> None:
+    """Faults stop after `max_rolls`, so that the remaining items end however slow the machine is."""
+
     async def go() -> None:
         dice = random.Random(20)
         cluster = MemoryCluster()
@@ -97,13 +101,13 @@ def test_whatever_happens_every_item_ends_once_and_no_process_is_left(tmp_path: 
         cluster.setting("template/again", program(MOODY, restart=again))
         one = Node(cluster, tmp_path)
         await one.joined()
-        for number in range(ITEMS):
+        for number in range(items):
             template = "again" if number % 2 else "t"
             cluster.must(AddWork(f"w{number}", "selfplay", template=template, max_attempts=50))
         rolls = 0
         while any(work.status in OPEN_WORK for work in cluster.state.work.values()):
             place_what_waits(cluster)
-            if rolls < ROLLS:
+            if rolls < max_rolls:
                 await trouble(one, dice)
                 rolls += 1
             with suppress(TimeoutError):

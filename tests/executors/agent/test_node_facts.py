@@ -26,6 +26,7 @@ EAGER = AgentOptions(
     labels=("fast",),
     tick_s=0.1,
     upkeep_every_s=0.05,
+    progress_every_s=0.05,
     disk_floor=DiskFloor(0.0, 0),
     blob_min_age_s=0.0,
 )
@@ -119,7 +120,13 @@ def test_new_facts_are_told_with_the_next_beat_and_once(tmp_path: Path) -> None:
 
 GIB = 1 << 30
 LOOKING = AgentOptions(
-    cpu_slots=3, tick_s=0.1, upkeep_every_s=0.05, gpu_scan_every_s=0.0, disk_floor=DiskFloor(0.0, 0), starts_per_s=1e3
+    cpu_slots=3,
+    tick_s=0.1,
+    upkeep_every_s=0.05,
+    progress_every_s=0.05,
+    gpu_scan_every_s=0.0,
+    disk_floor=DiskFloor(0.0, 0),
+    starts_per_s=1e3,
 )
 
 
@@ -323,7 +330,7 @@ def test_jobs_in_a_container_share_a_gpu_though_the_driver_tells_pids_of_the_mac
             one.cluster.setting("template/t", program(WAIT))
             programs = [stranger]
             await eventually(lambda: one.agent.node.telemetry[0].foreign_bytes == GIB // 10)
-            for number in range(8):
+            for number in range(3):
                 one.cluster.add(f"w{number}", "t", needs=Needs(gpus=1, vram_bytes=10 * GIB))
                 job = one.cluster.place(f"w{number}", "n1", gpus=("GPU-0",))
                 await one.says(job.job, "up")

@@ -83,7 +83,14 @@ CONFIGURATIONS = {
 }
 
 
-@pytest.mark.parametrize("name", CONFIGURATIONS)
+#: further spellings of comments, proxy commands and Match blocks
+VARIANTS = {"apostrophe", "proxy with tilde", "proxy with equals sign", "Match final"}
+
+
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=pytest.mark.long("fleet")) if name in VARIANTS else name for name in CONFIGURATIONS],
+)
 async def test_what_ssh_reaches_is_reached(server: Sshd, tmp_path: Path, name: str) -> None:
     target = configure(server, tmp_path, CONFIGURATIONS[name])
     await assert_both_log_in(target)

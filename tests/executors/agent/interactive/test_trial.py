@@ -16,7 +16,7 @@ from executors.agent.interactive.trial import Trial, TrialError
 from executors.engines import heuristic_weights
 from executors.process import control as process_control
 from executors.process import shim
-from executors.results.collect import MAX_LISTED, MAX_OUTPUTS
+from executors.results import collect
 from executors.types import Report
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import OutputRule, Template
@@ -202,17 +202,31 @@ def test_selfplay_is_played_by_the_model_and_not_by_the_heuristic(tmp_path: Path
     ("template", "engine", "line"),
     [
         ("soak-selfplay", "random", "random-only: "),
-        ("soak-selfplay", "heuristic", "heuristic-only: "),
-        ("soak-selfplay", "maxn", "maxn-only: "),
-        ("soak-selfplay", "brs", "brs-only: "),
+        pytest.param("soak-selfplay", "heuristic", "heuristic-only: ", marks=pytest.mark.long("learning")),
+        pytest.param("soak-selfplay", "maxn", "maxn-only: ", marks=pytest.mark.long("learning")),
+        pytest.param("soak-selfplay", "brs", "brs-only: ", marks=pytest.mark.long("learning")),
         ("engine-selfplay", "mcts", "mcts: MCTSAI MCTSAI"),
-        ("engine-selfplay", "gumbel-mcts", "gumbel-mcts: GumbelMCTSAI GumbelMCTSAI"),
-        ("engine-selfplay", "policy-only", "policy-only: PolicyOnlyAI PolicyOnlyAI"),
-        ("engine-selfplay", "nn-descent", "nn-descent: DescentAI DescentAI"),
-        ("engine-selfplay", "nn-minimax", "nn-minimax: MinimaxAI MinimaxAI"),
+        pytest.param(
+            "engine-selfplay",
+            "gumbel-mcts",
+            "gumbel-mcts: GumbelMCTSAI GumbelMCTSAI",
+            marks=pytest.mark.long("learning"),
+        ),
+        pytest.param(
+            "engine-selfplay",
+            "policy-only",
+            "policy-only: PolicyOnlyAI PolicyOnlyAI",
+            marks=pytest.mark.long("learning"),
+        ),
+        pytest.param(
+            "engine-selfplay", "nn-descent", "nn-descent: DescentAI DescentAI", marks=pytest.mark.long("learning")
+        ),
+        pytest.param(
+            "engine-selfplay", "nn-minimax", "nn-minimax: MinimaxAI MinimaxAI", marks=pytest.mark.long("learning")
+        ),
         ("engine-selfplay", "nnue-guided", "nnue-guided: MinimaxAI MinimaxAI"),
         ("engine-selfplay", "mixed", "mixed: "),
-        ("engine-selfplay", "diverse", "diverse: "),
+        pytest.param("engine-selfplay", "diverse", "diverse: ", marks=pytest.mark.long("learning")),
     ],
 )
 def test_each_engine_is_played_by_its_own_player(tmp_path: Path, template: str, engine: str, line: str) -> None:
@@ -460,14 +474,16 @@ def test_a_file_that_two_rules_fit_counts_and_is_published_once(tmp_path: Path) 
     assert (report.counts, [made.kind for made in report.outputs]) == ({"games": 2}, ["games"])
 
 
-def test_files_without_number_are_a_fault_that_is_named(tmp_path: Path) -> None:
-    code = "for n in range(5000): open('out/%d.jsonl' % n, 'w').write('1\\n')"
+def test_files_without_number_are_a_fault_that_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(collect, "MAX_OUTPUTS", 23)
+    monkeypatch.setattr(collect, "MAX_LISTED", 47)
+    code = "for n in range(60): open('out/%d.jsonl' % n, 'w').write('1\\n')"
     report, _ = habit(tmp_path, code, outputs=(GAMES,))
     assert (report.verdict, report.error_class) == ("failed", "no_output")
-    assert str(MAX_LISTED) in report.error
-    assert str(MAX_OUTPUTS) in report.error
+    assert "47" in report.error
+    assert "23" in report.error
     assert report.progress is not None
-    assert report.progress.counts["games"] <= 4096
+    assert report.progress.counts["games"] <= 47
 
 
 def test_what_was_counted_in_files_holds_over_what_was_said_of_them(tmp_path: Path) -> None:
