@@ -203,12 +203,11 @@ def test_a_build_that_takes_too_much_is_ended(
         version = one.select("sleep 600")
         one.begin("a")
         await eventually(lambda: building(one.one))
-        context = one.one.agent.context
+        projects = one.one.agent.context.projects
         if resource == "disk":
-            changed = replace(context, options=replace(context.options, disk_floor=DiskFloor(100.0, 2**60)))
+            monkeypatch.setattr(projects, "_disk_floor", DiskFloor(100.0, 2**60))
         else:
-            changed = replace(context, clock=SimpleNamespace(boot_s=lambda: 2.0**40, wall_ms=lambda: 0))
-        monkeypatch.setattr(context.projects, "_context", changed)
+            monkeypatch.setattr(projects, "_clock", SimpleNamespace(boot_s=lambda: 2.0**40, wall_ms=lambda: 0))
         assert limit in await one.lacks(version)
         assert not building(one.one)
 
