@@ -7,6 +7,8 @@ key or cluster token outside of tests and examples is refused.
 
 from __future__ import annotations
 
+import os
+import unicodedata
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence, Set
 from fnmatch import fnmatchcase
@@ -55,13 +57,23 @@ def read(root: Path) -> Rules:
         parts = PurePosixPath(pattern.lstrip("/")).parts
         if not parts or ".." in parts or any("**" in part and part != "**" for part in parts):
             raise BadProject(f"line {number} of {file} is {line!r}; expected a path or pattern inside the checkout")
-        if line.startswith("!"):
-            forced.update(_files_at(root, "/".join(parts)))
-        else:
-            ignored.append(f"/{'/'.join(parts)}" if "/" in pattern else pattern)
-            if parts[0] == "**" and parts[1:]:
-                ignored.append(f"/{'/'.join(parts[1:])}")  # `**/` also matches no directory at all
+        for path in _spellings("/".join(parts)):
+            if line.startswith("!"):
+                forced.update(_files_at(root, path))
+            else:
+                ignored.append(f"/{path}" if "/" in pattern else path)
+                if path.startswith("**/"):
+                    ignored.append(path.removeprefix("**"))  # `**/` also matches no directory at all
     return Rules(tuple(ignored), frozenset(forced))
+
+
+def _spellings(pattern: str) -> list[str]:
+    """Return the forms in which the file system may report a name with non-ASCII letters.
+
+    macOS may store accents decomposed, and a locale that is not UTF-8 decodes the bytes of a name differently.
+    """
+    forms = {pattern, unicodedata.normalize("NFC", pattern), unicodedata.normalize("NFD", pattern)}
+    return sorted(forms | {os.fsdecode(form.encode()) for form in forms})
 
 
 def _files_at(root: Path, pattern: str) -> Iterator[str]:
