@@ -24,7 +24,7 @@ def why(call: CliCall, name: Annotated[str, Argument(help="A node or an item.", 
         return
     if view.why is None:
         raise fail("the node that answered is of an older release and does not say it.", EXIT_UNAVAILABLE)
-    call.emit(view.why, lambda found: chain(lines_of(found), _gpus(call.client, view.peer)))
+    call.emit(view.why, lambda found: chain(lines_of(found), _gpus(call, view.peer)))
 
 
 def _of_item(client: Client, name: str) -> Why:
@@ -35,14 +35,16 @@ def _of_item(client: Client, name: str) -> Why:
         raise fail(f"no node and no item is called {name!r}{near}.", EXIT_NOT_FOUND) from error
 
 
-def _gpus(client: Client, peer: Peer) -> Iterable[Printable]:
+def _gpus(call: CliCall, peer: Peer) -> Iterable[Printable]:
     """What is taken of a node's GPUs; nothing where no GPU tells it."""
     if not peer.facts.gpus or peer.status is not PeerStatus.ALIVE:
         return
-    try:
-        found = client.gpu_use(peer.peer).gpus
-    except ClientError:
-        return  # it is away, or of an older release
+    # These lines are optional, so the command waits only briefly for a node that is unreachable.
+    with call.connect(retry_s=0.5) as client:
+        try:
+            found = client.gpu_use(peer.peer).gpus
+        except ClientError:
+            return  # it is away, or of an older release
     for number, gpu in enumerate(found):
         parts = [f"{job} {size(taken)}" for job, taken in gpu.jobs.items()]
         parts += [f"others {size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
