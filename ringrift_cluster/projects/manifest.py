@@ -250,7 +250,8 @@ def _refuse_unfilled(stage: ProjectStage, steps: Sequence[str]) -> None:
     asked = {*templates.parameters(stage.program), *templates.list_prefixes(stage.program)} - {*templates.BUILT_IN}
     for name in sorted(asked - known):
         if files not in known or not (files.startswith(name) or name.startswith(f"{files}-")):
-            raise ValueError(f"[{stage.name}] asks for {{{name}}}, which it is not given{known_names(name, known)}")
+            choices = known_names(name, sorted(known))
+            raise ValueError(f"[{stage.name}] asks for {{{name}}}, which it is not given{choices}")
 
 
 def game_config(project: Project, key: str) -> GameConfig:

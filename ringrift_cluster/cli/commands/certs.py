@@ -197,7 +197,7 @@ class BrowserAuthority(Struct, frozen=True):
 
 @app.command("browser")
 def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None:
-    """Renew the authority certificate for browsers, so that it covers the hosts of all nodes.
+    """Renew the authority certificate for browsers. The new one covers the hosts of all nodes.
 
     It is valid only for the hosts in certificates that are neither expired nor revoked. Import it again afterwards.
     """

@@ -51,7 +51,7 @@ class OrphanChanges(Struct, frozen=True):
 def orphans(
     call: CliCall, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
 ) -> None:
-    """List kept files of other clusters, on all nodes and in buckets."""
+    """List kept files of other clusters. Covers all nodes and buckets."""
     result = _survey(call, node)
     files = _select(result.files, digests, kind, config)
     call.emit(OrphanList(files, result.skipped), lambda _: _lines(files, "kept"))
@@ -66,7 +66,7 @@ def register(
     name: Annotated[str, Option(help="For files without metadata: the original file name.")] = "",
     dry_run: DryRun = False,
 ) -> None:
-    """Register the models and games of other clusters, with their config and provenance.
+    """Register the models and games of other clusters. They keep their config and provenance.
 
     Files of other kinds are registered only if you specify their digests. Files without metadata also need --kind and
     --config, and games need --games.

@@ -28,7 +28,7 @@ def remove_artifacts(
     files: Annotated[list[str], Argument(help="Digests from `artifacts list`; the first 8 digits are enough.")],
     reason: Reason = "",
 ) -> None:
-    """Remove files that are no longer needed, such as uploads and outputs.
+    """Remove unneeded files, such as uploads and outputs.
 
     The nodes delete the files, which cannot be undone.
     """
