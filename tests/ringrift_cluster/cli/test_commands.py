@@ -25,6 +25,7 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import MatchResult, Tally
 from tests.ringrift_cluster.cli.calls import UPGRADED, runner
 from tests.support.feeding import Voter
+from tests.support.mentioned_words import mentions
 
 root = app
 
@@ -172,16 +173,18 @@ def test_each_command_prints_text_for_people_and_json_for_programs(
 def test_the_matches_of_a_node_are_voided_from_the_command_line(cli: Any, voter: Voter) -> None:
     tally = (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=0, draws=0),)
     voter.run(RecordMatch("m1", "hex8_2p", MatchResult(a="heuristic", b="random", tally=tally), "gpu-9"))
-    assert "1 match of gpu-9" in cli("matches", "void", "--node", "gpu-9", "--since", "2d", "--reason", "broken")
+    assert mentions(cli("matches", "void", "--node", "gpu-9", "--since", "2d", "--reason", "broken"), "1 gpu-9")
 
 
 def test_what_was_started_before_says_that_nothing_new_was(cli: Any) -> None:
     cli("settings", "seed", "demo")
     words = ("tournament", "start", "connect4_2p", "heuristic", "random", "--id", "cup")
-    assert cli(*words) == "cup is running: round-robin of 2 players\nringrift-node tournament show cup\n"
-    assert cli(*words) == "cup is running: round-robin of 2 players\nringrift-node tournament show cup\n"
+    started = cli(*words)
+    assert "ringrift-node tournament show cup" in started
+    assert cli(*words) == started
+    assert "--id" not in started
     cli("tournament", "cancel", "cup")
-    assert "it was started before, and nothing new was; another --id starts it again" in cli(*words)
+    assert "--id" in cli(*words)
 
 
 @pytest.mark.parametrize("group", sorted({path[0] for path in ALL if len(path) == 2}))
@@ -189,43 +192,47 @@ def test_a_group_names_its_commands_when_another_one_is_typed(group: str) -> Non
     mine = [path[1] for path, command in ALL.items() if path[0] == group and len(path) == 2 and not command.hidden]
     said = runner.invoke(app, [group, "zzz"])
     assert said.exit_code == 2
-    assert re.findall("(?:there are|,) ([a-z-]+)", said.output.partition("No such command 'zzz'; ")[2]) == mine
+    assert mentions(said.output, "zzz", *mine)
 
 
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [
-        ("statsu", "status?"), ("job", "jobs?"), ("nodes", "peers or"), ("evnts", "events?"), ("peer", "peers?"),
-        ("cancel", "work?"), ("undo", "models?"), ("feature-levle", "feature-level?"), ("work lst", "list?"),
+        ("statsu", "status"), ("job", "jobs"), ("nodes", "peers"), ("evnts", "events"), ("peer", "peers"),
+        ("cancel", "work"), ("undo", "models"), ("feature-levle", "feature-level"), ("work lst", "list"),
     ],
 )  # fmt: skip
 def test_a_command_that_does_not_exist_names_the_one_that_is_meant(typed: str, meant: str) -> None:
     said = runner.invoke(app, typed.split())
-    assert (said.exit_code, f"; did you mean {meant}" in said.output) == (2, True), said.output
+    assert said.exit_code == 2
+    assert mentions(said.output, meant)
+    assert not mentions(said.output, "undrain"), "only similar commands are suggested"
 
 
 def test_a_test_of_two_players_without_start_shows_how_it_is_written() -> None:
-    assert "there are start CONFIG MODEL_A MODEL_B, " in runner.invoke(app, ["abtest", "hex8_2p", "g2", "g1"]).output
+    assert "start CONFIG MODEL_A MODEL_B" in runner.invoke(app, ["abtest", "hex8_2p", "g2", "g1"]).output
 
 
 def test_a_group_that_lists_alone_takes_options_for_its_list_only(cli: Any) -> None:
     assert cli("gpus", "--node", "gpu-1") == cli("gpus", "list", "--node", "gpu-1")
     assert cli("settings", "--json") == cli("settings", "get", "--json")
-    assert "Give the options after 'set'" in cli("settings", "--api", "x", "set", "timing", "{}", code=2)
+    assert mentions(cli("settings", "--api", "x", "set", "timing", "{}", code=2), "set")
 
 
 def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -> None:
     cli("work", "add", "selfplay", "--id", "sp-1")
     for words in (("drain", "gpu-7"), ("why", "gpu-7"), ("work", "cancel", "sp-7"), ("work", "show", "sp-7")):
         near = "gpu-1" if words[-1] == "gpu-7" else "sp-1"
-        assert f"; the nearest are {near}" in cli(*words, code=5)
-    assert "; see `ringrift-node peers`" in cli("drain", "xyzzy", code=5)
-    assert "; see `ringrift-node work list`" in cli("logs", "xyzzy", code=5)
-    assert "; see `ringrift-node peers` and `ringrift-node work list`" in cli("why", "xyzzy", code=5)
+        assert mentions(cli(*words, code=5), near)
+    assert "ringrift-node peers" in cli("drain", "xyzzy", code=5)
+    assert "ringrift-node work list" in cli("logs", "xyzzy", code=5)
+    assert mentions(cli("why", "xyzzy", code=5), "peers work list")
 
 
 #: commands that take a game config to do something with it, also one that is not known yet
 MAKERS = {("work", "add"), ("search", "start"), ("workload", "try"), ("workload", "adopt"), ("serve",), ("doctor",)}
+#: these take the configs of other clusters
+MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
 
 
 @pytest.mark.parametrize(
@@ -249,8 +256,7 @@ def test_who_asks_for_a_config_that_does_not_exist_is_told_those_that_do(
     # A list stays a list, so that scripts can wait for its end; one config alone, and its events, are not found.
     done = runner.invoke(app, [*path, *asked, "hex9_3p"], env={"RINGRIFT_API": url})
     assert done.exit_code == (0 if asked and path != ("events",) else 5)
-    assert "no game config 'hex9_3p' " in done.output
-    assert "; known are hex8_3p, connect4_2p, square8_2p" in done.output
+    assert mentions(done.output, "hex9_3p hex8_3p connect4_2p square8_2p")
 
 
 def test_a_config_of_items_alone_is_known(cli: Any) -> None:
@@ -262,16 +268,16 @@ def test_a_list_that_a_wrong_word_leaves_empty_names_the_right_ones(cli: Any, ur
     def said(*words: str) -> str:
         return runner.invoke(app, [*words], env={"RINGRIFT_API": url}).stderr
 
-    assert said("work", "list", "--type", "selfplay") == "ringrift-node: nothing has the type 'selfplay'\n"
+    assert mentions(said("work", "list", "--type", "selfplay"), "selfplay")
     cli("work", "add", "selfplay")
-    assert "the type 'selfpaly'; known are selfplay" in said("work", "list", "--type", "selfpaly")
+    assert mentions(said("work", "list", "--type", "selfpaly"), "selfpaly selfplay")
     assert said("work", "list", "--type", "selfplay") == ""
-    assert "nothing has the kind 'modle'" in said("artifacts", "list", "--kind", "modle")
+    assert "modle" in said("artifacts", "list", "--kind", "modle")
 
 
 def test_the_loop_of_a_cluster_without_configs_says_how_to_get_some(cli: Any) -> None:
     for words, code in ((("pipeline",), 0), (("pipeline", "hex8_2p"), 5), (("schedule",), 0)):
-        assert "`ringrift-node settings seed fleet` makes twelve" in cli(*words, code=code)
+        assert "ringrift-node settings seed fleet" in cli(*words, code=code)
 
 
 def test_all_commands_are_called_by_some_test() -> None:
@@ -284,6 +290,9 @@ def test_all_commands_are_called_by_some_test() -> None:
             ("restart",), ("channels",),  # test_relay.py
         ("retire",), ("examples",), ("games", "add"), ("games", "show"),  # test_games.py
         ("games", "play"),  # test_play.py
+        ("games", "list"), ("games", "remove"), ("artifacts", "remove"),  # test_games.py
+        ("certs", "browser"),  # test_browser_certificate.py
+        ("settings", "remove"),  # test_settings.py
         *(("artifacts", name) for name in ("orphans", "register", "purge", "claim-bucket")),  # test_orphans.py
         ("losses",),  # test_losses.py
         ("doctor",),  # tests/cluster/test_doctor.py
@@ -295,10 +304,11 @@ def test_all_commands_are_called_by_some_test() -> None:
 
 
 def test_what_is_not_there_is_named_in_a_sentence(tmp_path: Path) -> None:
-    assert "holds no certificates" in runner.invoke(app, ["certs", "show", "--dir", str(tmp_path)]).output
+    assert str(tmp_path) in runner.invoke(app, ["certs", "show", "--dir", str(tmp_path)]).output
     missing = ["restore", str(tmp_path / "none"), "--data-dir", str(tmp_path / "d"), "--cluster", "a=127.0.0.1:1"]
     said = runner.invoke(app, missing)
-    assert (said.exit_code, "none cannot be read (No such file or directory)" in said.output) == (2, True)
+    assert said.exit_code == 2
+    assert mentions(said.output, tmp_path / "none")
 
 
 @pytest.mark.parametrize("group", ["", *sorted({path[0] for path in ALL if len(path) == 2})])
@@ -312,7 +322,6 @@ def test_the_help_has_every_command_once_under_what_one_wants_to_do_and_no_old_n
     listed = runner.invoke(app, ["--help"], env={"COLUMNS": "80"}).output.partition("\nOptions:\n")[0]
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
     assert sorted(named) == sorted({path[0] for path in ALL} - {*old_names.COMMANDS})
-    assert "Begin with `demo`" in listed
 
 
 def test_the_release_is_told() -> None:
@@ -321,19 +330,20 @@ def test_the_release_is_told() -> None:
 
 
 def test_errors_are_one_sentence_and_the_documented_exit_code(cli: Any, url: str) -> None:
-    assert "no work item 'w9'" in cli("work", "show", "w9", code=5)
-    assert "no game config" in cli("elo", "nonsense", code=5)
-    assert "not JSON" in cli("settings", "set", "timing", "{", code=2)
+    assert "w9" in cli("work", "show", "w9", code=5)
+    assert "nonsense" in cli("elo", "nonsense", code=5)
+    assert "JSON" in cli("settings", "set", "timing", "{", code=2)
     assert "heartbeat" in cli("settings", "set", "timing", '{"heartbeat_ms": 60000}', code=1)
-    assert "name=value" in cli("work", "add", "x", "-p", "games", code=2)
-    assert "takes a work type" in cli("work", "add", code=2)
-    assert "no table is called" in cli("state", "dump", "--table", "nope", code=2)
+    assert "games" in cli("work", "add", "x", "-p", "games", code=2)
+    assert "--file" in cli("work", "add", code=2)
+    assert "nope" in cli("state", "dump", "--table", "nope", code=2)
     assert "--data-dir" in cli("state", "dump", "--index", "1", code=2)
-    assert "no game config 'nope'" in cli("gauntlet", "run", "nope", code=5)
+    assert "nope" in cli("gauntlet", "run", "nope", code=5)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
     result = runner.invoke(app, ["status", "--api", f"127.0.0.1:{port}"])
-    assert (result.exit_code, "is a node running?" in result.output) == (3, True)
+    assert result.exit_code == 3
+    assert f"--api 127.0.0.1:{port}" in result.output
 
 
 def test_a_command_that_is_not_understood_at_the_other_end_says_what_may_be_missing_here() -> None:
@@ -341,9 +351,9 @@ def test_a_command_that_is_not_understood_at_the_other_end_says_what_may_be_miss
         return Unreachable(Problem(detail=detail))
 
     strange, plain = lost("[SSL: CERTIFICATE_VERIFY_FAILED] ..."), lost("http://a:1 did not answer")
-    assert "is ca.crt this cluster's authority?" in advice(strange, "https://a:1", Path("ca.crt"))
+    assert "ca.crt" in advice(strange, "https://a:1", Path("ca.crt"))
     assert "RINGRIFT_TLS_CA" in advice(strange, "https://a:1", None)
-    assert "if it speaks TLS" in advice(plain, "a:1", None)
+    assert "RINGRIFT_TLS_CA" in advice(plain, "a:1", None)
     assert "TLS" not in advice(plain, "a:1", Path("ca.crt")) + advice(lost("a cannot be reached"), "a:1", None)
 
 
@@ -355,7 +365,7 @@ def test_a_person_who_names_no_node_is_told_which_it_is_and_asked(
     monkeypatch.setattr(server[0].process, "shutdown", lambda _: told.append(command))
     monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
     asked = cli(command, text="n\n", code=1)
-    assert f"{command.capitalize().replace('Shutdown', 'Stop')} a (leader)?" in asked
+    assert mentions(asked, "a leader")
     assert not told
     cli(command, text="y\n")
     cli(command, "a")

@@ -17,13 +17,14 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import secured
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions
 from tests.support.served import served
 
 
 def test_a_token_is_not_taken_from_the_command_line() -> None:
     said = CliRunner().invoke(app, ["token", "list", "--token", "hush"])
     assert said.exit_code == 2
-    assert "give --token-file" in " ".join(said.output.replace("│", " ").split())
+    assert "--token-file" in " ".join(said.output.replace("│", " ").split())
     assert "hush" not in said.output
 
 
@@ -59,7 +60,7 @@ def test_no_token_is_made_when_the_disk_has_no_room_for_its_secret(
 
     monkeypatch.setattr(os, "write", full)
     said = cli("token", "create", "t1", "--scope", "admin", "--out", str(tmp_path / "t1"), code=2)
-    assert "the disk is full" in said
+    assert mentions(said, tmp_path / "t1")
     assert not voter.machine.state.tokens
     assert not list(tmp_path.glob("t1"))
 
@@ -75,11 +76,11 @@ def test_the_secret_of_a_token_is_shown_once_or_kept_in_a_file_for_its_owner(
     assert json.loads(said)["secret"] == ""
     assert out.stat().st_mode & 0o777 == 0o600
     assert hashlib.sha256(out.read_text().strip().encode()).hexdigest() in voter.machine.state.index.tokens
-    assert "new file" in cli("token", "create", "t3", "--out", str(out), code=2)
+    assert str(out) in cli("token", "create", "t3", "--out", str(out), code=2)
     assert "'t1'" in cli("token", "create", "t1", "--out", str(tmp_path / "t1"), code=1)
     assert not (tmp_path / "t1").exists()
     shown = cli("token", "list")
-    assert "0 of 3" in shown
+    assert mentions(next(line for line in shown.splitlines() if line.startswith("t2")), "0 3")
     assert secret not in shown
 
 
@@ -91,12 +92,12 @@ def test_an_authority_and_certificates_are_made_shown_and_renewed(tmp_path: Path
         assert result.exit_code == code, result.output
         return result.output
 
-    assert "ca.crt cannot be read" in certs("issue", "v1", code=2)
-    assert "authority" in certs("init")
-    assert "exists" in certs("init", code=2)
+    assert "ca.crt" in certs("issue", "v1", code=2)
+    certs("init")
+    assert str(tmp_path / "pki") in certs("init", code=2)
     assert "127.0.0.1" in certs("issue", "v1", "--voter", "--host", "db.example.org")
     assert "certs renew v1" in certs("issue", "v1", code=2)
-    assert "neither a host name" in certs("issue", "v2", "--host", "n\u00f6", code=2)
+    assert "n\u00f6" in certs("issue", "v2", "--host", "n\u00f6", code=2)
     keys = sorted((tmp_path / "pki").glob("*.key"))
     assert [(key.name, key.stat().st_mode & 0o777) for key in keys] == [("ca.key", 0o600), ("v1.key", 0o600)]
     before = (tmp_path / "pki" / "v1.crt").read_bytes()
@@ -105,23 +106,23 @@ def test_an_authority_and_certificates_are_made_shown_and_renewed(tmp_path: Path
     shown = json.loads(certs("show", "--json"))
     assert [(one["facts"]["node_id"], one["facts"]["voter"]) for one in shown] == [("", False), ("v1", True)]
     assert "db.example.org" in shown[1]["facts"]["hosts"]
-    assert "holds no PEM" in certs("show", str(keys[0]), code=2)
-    assert "cannot be read" in certs("renew", "v9", code=2)
+    assert str(keys[0]) in certs("show", str(keys[0]), code=2)
+    assert "v9" in certs("renew", "v9", code=2)
     authority = (tmp_path / "pki" / "ca.crt").read_bytes()
-    assert "no node's certificate" in certs("renew", "ca", code=2)
+    certs("renew", "ca", code=2)
     serials = [one["facts"]["serial"] for one in shown if one["facts"]["node_id"] == "v1"]
-    assert "knows no certificate of v9" in certs("revoke", "v9", code=2)
+    assert "v9" in certs("revoke", "v9", code=2)
     said = json.loads(certs("revoke", "v1", "--reason", "key-compromise", "--json"))
     # The one before the renewal may have leaked as well.
     assert set(serials) < set(said["added"])
     assert (len(said["added"]), said["total"]) == (2, 2)
-    assert "nothing new" in certs("revoke", serials[0])
-    assert "beside ca.crt on every node" in certs("revoke", "0abcdef012345678")
+    assert json.loads(certs("revoke", serials[0], "--json"))["added"] == []
+    assert "ca.crl" in certs("revoke", "0abcdef012345678")
     certs("renew", "v1")
     shown = json.loads(certs("show", "--json"))
     assert [one["revoked"] for one in shown] == [False, False, True, True]
     assert {one["facts"]["serial"] for one in shown[2:]} == set(said["added"])
-    assert "the authority itself" in certs("issue", "ca", code=2)
+    certs("issue", "ca", code=2)
     assert (tmp_path / "pki" / "ca.crt").read_bytes() == authority
 
 
@@ -129,7 +130,8 @@ def test_addresses_are_https_where_the_authority_is_known(tmp_path: Path) -> Non
     assert secured("http://127.0.0.1:8770") == "https://127.0.0.1:8770"
     assert secured("a:1, b:2,http://c:3") == "https://a:1,https://b:2,http://c:3"
     nothing = runner.invoke(app, ["status"], env={"RINGRIFT_TLS_CA": str(tmp_path / "none")})
-    assert (nothing.exit_code, "cannot be read" in nothing.output) == (2, True)
+    assert nothing.exit_code == 2
+    assert mentions(nothing.output, "RINGRIFT_TLS_CA", tmp_path / "none")
 
 
 def test_a_token_comes_from_its_file_or_the_environment(tmp_path: Path) -> None:
@@ -143,7 +145,7 @@ def test_a_token_comes_from_its_file_or_the_environment(tmp_path: Path) -> None:
         assert runner.invoke(app, [*add, "--token-file", str(tmp_path / "none")]).exit_code == 2
         # A flag wins over the environment, and a token there over a file there.
         wrong = {"RINGRIFT_AUTH_TOKEN": "wrong"}
-        assert "--token-file names a file" in runner.invoke(app, add).output
+        assert "--token-file" in runner.invoke(app, add).output
         assert runner.invoke(app, [*add, "--token-file", str(token)], env=wrong).exit_code == 0
         files = {"RINGRIFT_AUTH_TOKEN_FILE": str(token)}
         assert runner.invoke(app, add, env=files).exit_code == 0

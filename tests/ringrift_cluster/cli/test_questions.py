@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from executors.engines.positions import Position
 from executors.engines.protocol import Turn
@@ -32,41 +33,45 @@ from tests.support.served import served
 PAGE = Path(__file__).parents[3] / "docs" / "commands.md"
 #: the config of the page, and one of the small cluster below
 CONFIG, HERE = "hex8_2p", "hex8_3p"
-#: questions whose answer is in these words, which nothing else in the output has
+#: a value that the output of each of these commands must contain
 ANSWERS = {
-    "Is everything all right?": " attention",
-    "Why is gpu-7 idle?": "gpu-7",
-    "Why does my item wait?": "KeyError",
-    "What did we play yesterday?": " 1,234 ",
-    "Do we still get stronger?": f"elo/{HERE}",
-    "What failed, and why?": "KeyError",
-    "What did its program print?": "playing",
-    "Which model is best for hex8_2p?": "+/-",
-    "When was a model promoted last?": "ModelPromoted",
-    "Who changed a setting?": f"config/{HERE}",
-    "What does the training of hex8_2p wait for?": "training",
-    "Give me the best net of hex8_2p": "best.pt",
-    "How does it play hex8_2p?": "player 2 won",
-    "Where does that net come from?": "is the champion",
-    "Can I beat it?": "player 2 won",
-    "Undo the last promotion": f"is the champion of {HERE}",
-    "Stop everything on gpu-7": "its jobs are stopped",
+    "why gpu-7": "gpu-7",
+    "why sp-1": "KeyError",
+    "history --day yesterday": " 1,234 ",
+    "logs": "playing",
+    "models get": "best.pt",
+    "games show": "12",
+    "games play": "12",
+    "models show": HERE,
+    "models undo": HERE,
+    "work list --status failed": "KeyError",
+    "history 'elo": f"elo/{HERE}",
+    "elo": "+/-",
+    "events --kinds promoted": "ModelPromoted",
+    "events --kinds SettingChanged": f"config/{HERE}",
+    "pipeline": "training",
+    "drain": "gpu-7",
 }
 
 
-def questions() -> dict[str, list[str]]:
-    """The commands of each question, in the order of the page."""
-    rows = re.findall(r"^\| (.+?) \| (`ringrift-node .*`) \|$", PAGE.read_text(), flags=re.MULTILINE)
-    return {question: re.findall(r"`ringrift-node (.*?)`", commands) for question, commands in rows}
+def documented_commands() -> list[str]:
+    """Return the commands in the page's tables, in their order."""
+    rows = re.findall(r"^\|.*\| *(`ringrift-node .*`) *\|$", PAGE.read_text(), flags=re.MULTILINE)
+    return re.findall(r"`ringrift-node (.*?)`", "\n".join(rows))
 
 
 @pytest.fixture
-def url(tmp_path: Path) -> Iterator[str]:
+def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    voter = Voter("a", tmp_path)
+    services = services_of(voter, {"a": "http://127.0.0.1:1"})
+    # The backup downloads the fleet's models, so they must exist.
+    monkeypatch.setattr(
+        "tests.support.fleet.digest_of", lambda text: services.files.blobs.add(text.encode().ljust(1000))
+    )
     fleet = Fleet(peers=1)
     fleet.join("gpu-7", fleet.state.peers["node-0"].facts)
     while fleet.state.totals.get(HERE) is None or fleet.state.totals[HERE].promotions < 3:
         fleet.turn()
-    voter = Voter("a", tmp_path)
     voter.adopt(fleet.machine)
     voter.run(AddWork("sp-1", "export", max_attempts=1), ClaimWork("c-1", "gpu-7", work_types=("export",)))
     fence = voter.machine.state.jobs["sp-1.1"].fence
@@ -79,7 +84,6 @@ def url(tmp_path: Path) -> Iterator[str]:
     begin, end = (second // 60 for second in day_of("yesterday", datetime.now()))
     for minute, games in ((begin, 100.0), (begin + 700, 1334.0), (end, 1334.0), (end + 1, 1400.0)):
         history.add(minute, {f"games_per_hour/{HERE}": 60.0, f"games/{HERE}": games, f"elo/{HERE}": 500.0})
-    services = services_of(voter, {"a": "http://127.0.0.1:1"})
     services.files.logs = Logs(tmp_path)
     best = services.files.blobs.add(b"the best net")
     champion = voter.machine.state.index.champions[HERE]
@@ -96,6 +100,8 @@ def url(tmp_path: Path) -> Iterator[str]:
 
     services.files.read_game, services.files.play = read_game, play
     with served(create_app(services)) as found:
+        peers = voter.machine.state.peers
+        peers.update({name: replace(peer, address=found) for name, peer in peers.items()})
         yield found
 
 
@@ -103,18 +109,20 @@ def test_every_everyday_question_is_answered_by_its_command(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ask(command: str) -> Result:
-        return CliRunner().invoke(app, shlex.split(command.replace(CONFIG, HERE)), env={"RINGRIFT_API": url})
+        words = shlex.split(command.replace(CONFIG, HERE))
+        expanded = [
+            str(path) for word in words for path in (Path().glob(word) if word.startswith("old/") else [word])
+        ]  # as a shell would
+        return CliRunner().invoke(app, expanded, env={"RINGRIFT_API": url})
 
     monkeypatch.chdir(tmp_path)
     (tmp_path / "old").mkdir()
-    # There is no shell that would replace the star.
-    (tmp_path / "old/*.db").write_text('{"moves": [1, 2]}\n{"moves": [2, 1]}\n')
-    asked = questions()
-    assert len(asked) >= 25
-    assert ANSWERS.keys() <= asked.keys()
-    for question, commands in asked.items():
-        for command in commands:
-            done = ask(command)
-            assert done.exit_code == 0, (question, done.output, done.exception)
-            assert done.stdout.strip(), question
-            assert ANSWERS.get(question, "") in done.stdout, (question, done.stdout)
+    (tmp_path / "old/old.db").write_text('{"moves": [1, 2]}\n{"moves": [2, 1]}\n')
+    outputs = {}
+    for command in documented_commands():
+        done = ask(command)
+        assert done.exit_code == 0, (command, done.output, done.exception)
+        assert done.stdout.strip(), command
+        outputs[command] = done.stdout
+    for words, value in ANSWERS.items():
+        assert any(value in output for command, output in outputs.items() if command.startswith(words)), words

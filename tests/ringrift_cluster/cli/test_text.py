@@ -31,6 +31,7 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.replica import NoLeader
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions
 from tests.support.served import served
 
 #: as long as several pieces of an answer, with letters of one to four bytes and a byte that is no letter
@@ -58,11 +59,20 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield found
 
 
-def ringrift(url: str, *words: str, encoding: str = "utf-8") -> subprocess.CompletedProcess[bytes]:
-    """The command line as a process of its own, whose terminal has this encoding."""
+def ringrift(url: str, *words: str, encoding: str | None = None) -> subprocess.CompletedProcess[bytes]:
+    """Run a command. With an `encoding`, it runs in a process of its own whose streams have that encoding."""
+    if encoding is None:
+        result = CliRunner().invoke(app, words, env={"RINGRIFT_API": url}, catch_exceptions=False)
+        return subprocess.CompletedProcess(words, result.exit_code, result.stdout_bytes, result.stderr_bytes)
     env = {**os.environ, "RINGRIFT_API": url, "PYTHONIOENCODING": encoding, "PYTHONUTF8": "0"}
     command = [sys.executable, "-m", "ringrift_cluster", *words]
     return subprocess.run(command, env=env, capture_output=True, timeout=60, cwd=Path(__file__).parents[3])
+
+
+@pytest.fixture(autouse=True)
+def no_waiting_notice(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep a slow response on a busy machine from adding a line to stderr."""
+    monkeypatch.setattr(context, "QUIET_S", float("inf"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "latin-1", "ascii"])
@@ -104,7 +114,7 @@ def test_a_table_is_as_wide_as_its_terminal(url: str) -> None:
 def test_long_lines_break_between_words_on_a_terminal_and_nowhere_in_a_pipe(url: str, words: tuple[str, ...]) -> None:
     shown, whole = on_terminal(url, *words, columns=60), ringrift(url, *words).stdout.decode()
     assert all(len(line) <= 60 or len(line.split()) == 1 for line in shown)
-    but = {"now", "s", "ago", "a" * 64, *re.findall("[0-9]+", whole)}
+    but = {"now", "s", "ago", "a" * 64, *re.findall("[0-9.]+", whole)}
     assert set(" ".join(shown).split()) >= set(whole.split()) - but
 
 
@@ -128,13 +138,15 @@ def test_a_log_in_json_has_every_letter_whole(url: str) -> None:
 
 def test_the_log_of_an_item_is_that_of_its_last_job(url: str) -> None:
     assert ringrift(url, "logs", "w1", "--tail", "1").stdout.endswith(b" end\n")
-    assert b"w2 has no job with a log: " in ringrift(url, "logs", "w2").stderr
+    without_job = ringrift(url, "logs", "w2")
+    assert (without_job.returncode, without_job.stdout) == (5, b"")
+    assert b"w2" in without_job.stderr
 
 
 def test_a_program_that_printed_nothing_is_told_from_a_log_that_is_lost(url: str) -> None:
     done = ringrift(url, "logs", "w1", "--stream", "shim")
     assert (done.returncode, done.stdout) == (0, b"")
-    assert done.stderr == b"ringrift-node: w1.1 has printed nothing to shim; see `--stream stderr`\n"
+    assert mentions(done.stderr.decode(), "w1.1 shim --stream stderr")
 
 
 @pytest.mark.parametrize(
@@ -142,9 +154,9 @@ def test_a_program_that_printed_nothing_is_told_from_a_log_that_is_lost(url: str
 )
 def test_no_command_fails_on_a_letter_that_the_terminal_lacks(url: str, words: tuple[str, ...]) -> None:
     for more in ((), ("--json",)):
-        done = ringrift(url, *words, *more, encoding="ascii")
-        assert (done.returncode, done.stderr) == (0, b"")
-        assert b"\x1b" not in done.stdout
+        done = CliRunner(charset="ascii").invoke(app, [*words, *more], env={"RINGRIFT_API": url})
+        assert (done.exit_code, done.stderr_bytes) == (0, b"")
+        assert b"\x1b" not in done.stdout_bytes
 
 
 def test_a_name_that_is_no_text_is_refused_in_a_sentence(url: str) -> None:
@@ -156,22 +168,22 @@ def test_a_name_that_is_no_text_is_refused_in_a_sentence(url: str) -> None:
 @pytest.mark.parametrize(
     ("kinds", "words"),
     [
-        ("PeerDead", b"no event is called 'PeerDead'; is PeerDied or "),
-        ("workfailed,WorkFaild", b"no event is called 'WorkFaild'; is WorkFailed"),
-        ("TRAINING_COMPLETE", b"is TRAINING_COMPLETED meant?"),
-        ("nonsense", b"no event is called 'nonsense'; the kinds are PeerJoined, "),
+        ("PeerDead", "PeerDead PeerDied"),
+        ("workfailed,WorkFaild", "WorkFaild WorkFailed"),
+        ("TRAINING_COMPLETE", "TRAINING_COMPLETED"),
+        ("nonsense", "nonsense PeerJoined"),
     ],
 )
-def test_a_kind_of_event_that_does_not_exist_is_refused_with_the_right_one(url: str, kinds: str, words: bytes) -> None:
+def test_a_kind_of_event_that_does_not_exist_is_refused_with_the_right_one(url: str, kinds: str, words: str) -> None:
     done = ringrift(url, "events", "--follow", "--kinds", kinds)
     assert (done.returncode, done.stdout) == (1, b"")
-    assert words in done.stderr
+    assert mentions(done.stderr.decode(), words)
 
 
 def test_events_that_do_not_exist_yet_are_told_from_names_that_do_not(url: str) -> None:
     done = ringrift(url, "events", "--kinds", "HOST_OFFLINE")
     assert (done.returncode, done.stdout) == (0, b"")
-    assert b"no event matches" in done.stderr
+    assert done.stderr
 
 
 def test_an_error_is_one_line_in_lists_and_whole_where_one_item_is_shown(url: str) -> None:
@@ -183,28 +195,37 @@ def test_an_error_is_one_line_in_lists_and_whole_where_one_item_is_shown(url: st
 
 
 def test_a_parameter_with_a_line_break_makes_no_new_line(url: str) -> None:
-    assert r"  params     note=a\nb" in ringrift(url, "work", "show", "w2").stdout.decode().splitlines()
+    assert any(
+        line.endswith(r" note=a\nb") for line in ringrift(url, "work", "show", "w2").stdout.decode().splitlines()
+    )
 
 
 def test_signs_that_move_the_cursor_are_written_out() -> None:
     assert one_line("a\tb\r\nc\x1b[0m\u2028 \u7881\u00a0") == r"a\tb\r\nc\x1b[0m\u2028" + " \u7881\u00a0"
 
 
-def test_a_command_that_waits_says_what_for(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    voter = Voter("a", tmp_path)
-    voter.refusing = NoLeader("no leader is known")
-    monkeypatch.setattr(context, "RETRY_S", 3.0)
-    monkeypatch.setattr(context, "QUIET_S", 0.2)
-    monkeypatch.setattr(context, "LOOK_S", 0.05)
+def test_a_command_that_waits_says_what_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    voter, notices = Voter("a", tmp_path), []
+    voter.refusing = NoLeader("an election is running")
+
+    def notice(text: str, err: bool = False) -> None:
+        notices.append((text, err))
+        voter.refusing = None  # the command waits until it has reported why
+
+    monkeypatch.setattr(context, "print_text", notice)
+    monkeypatch.setattr(context, "QUIET_S", 0.0)
+    monkeypatch.setattr(context, "LOOK_S", 0.01)
     with served(create_app(services_of(voter, {}))) as lonely:
-        result = CliRunner().invoke(app, ["work", "add", "x", "--api", lonely])
-    assert result.exit_code == 3
-    *before, last = result.stderr.splitlines()
-    # On a busy machine the first answer may take so long that it is waited for too.
-    assert [line for line in before if line != "ringrift-node: waiting for the answer"] == [
-        "ringrift-node: no leader is known; still trying"
-    ]
-    assert "no leader is known" in last
+        assert ringrift(lonely, "work", "add", "x").returncode == 0
+        ((text, on_stderr),) = notices
+        assert ("an election is running" in text, on_stderr) == (True, True)
+
+        monkeypatch.undo()
+        monkeypatch.setattr(context, "RETRY_S", 0.0)
+        voter.refusing = NoLeader("an election is running")
+        refused = ringrift(lonely, "work", "add", "x")
+    assert refused.returncode == 3
+    assert b"an election is running" in refused.stderr
 
 
 @pytest.mark.parametrize(

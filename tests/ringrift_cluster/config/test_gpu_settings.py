@@ -5,11 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-import torch
 
 from executors.machine.gpu.grant import parse_setting
 from executors.workloads import games
-from executors.workloads.nn import net
 from executors.workloads.nn.modelfile import NetSpec
 from ringrift_cluster.config import node_settings, settings_profiles
 from ringrift_cluster.config.members import SettingsError
@@ -35,24 +33,28 @@ def test_a_count_or_anything_else_that_names_no_gpu_is_refused(tmp_path: Path, v
         load(tmp_path, value)
 
 
-def saved_bytes(network: net.Net, observation: torch.Tensor) -> int:
-    """Return the memory that a forward pass keeps for the backward pass."""
-    sizes = {}
-
-    def keep(tensor: torch.Tensor) -> torch.Tensor:
-        sizes[tensor.untyped_storage().data_ptr()] = tensor.untyped_storage().nbytes()
-        return tensor
-
-    with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
-        network(observation)
-    return sum(sizes.values())
-
-
 @pytest.mark.parametrize("board", settings_profiles.BOARDS)
 def test_a_training_reserves_its_activations_and_a_margin(board: str) -> None:
+    import torch
+
+    from executors.workloads.nn import net
+
     game, sizes = games.load(f"{board}_4p"), settings_profiles.fleet_sizes(board, 4)
     network = net.untrained(game, NetSpec(game.key, sizes.channels, sizes.blocks, lines=True), 0).train()
-    one, two = (saved_bytes(network, torch.from_numpy(game.observe(game.start(count)))) for count in (1, 2))
+
+    def saved_bytes(positions: int) -> int:
+        """Return the memory that a forward pass keeps for the backward pass."""
+        storages = {}
+
+        def keep(tensor: torch.Tensor) -> torch.Tensor:
+            storages[tensor.untyped_storage().data_ptr()] = tensor.untyped_storage().nbytes()
+            return tensor
+
+        with torch.autograd.graph.saved_tensors_hooks(keep, lambda tensor: tensor):
+            network(torch.from_numpy(game.observe(game.start(positions))))
+        return sum(storages.values())
+
+    one, two = saved_bytes(1), saved_bytes(2)
     activations = one + (two - one) * (sizes.batch_size - 1)
     config = settings_profiles.fleet()[f"config/{game.key}"]
     assert isinstance(config, GameConfig)

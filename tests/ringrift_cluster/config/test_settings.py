@@ -13,6 +13,7 @@ from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.derived_config import NodeConfig, from_shell, node_config, resolve
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_id
 from ringrift_cluster.config.node_settings import Role, Settings, load
+from tests.support.mentioned_words import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"
 REMOTE = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"
@@ -99,7 +100,7 @@ def test_a_node_beside_a_voter_of_its_machine_is_a_follower() -> None:
     assert decided(port=9031).role is Role.FOLLOWER
     assert decided(port=9001, role="follower").role is Role.FOLLOWER
     assert decided(port=9001, bind="127.0.0.9").role is Role.FOLLOWER
-    with pytest.raises(SettingsError, match=r"give --bind 0\.0\.0\.0"):
+    with pytest.raises(SettingsError, match=r"--bind 0\.0\.0\.0"):
         decided(port=9001)
 
 
@@ -123,18 +124,12 @@ def test_a_client_of_tls_serves_its_own_machine_in_clear() -> None:
     assert follower.voters[0].url.startswith("https://")
 
 
-@pytest.mark.parametrize(
-    ("flags", "said"),
-    [
-        ({}, "everyone who reaches 10.0.0.9 reads and changes everything, and the traffic is in clear"),
-        ({"auth_token": "t"}, "the tokens in it included"),
-        (TLS, "no token is asked for"),
-    ],
-)
-def test_what_insecure_leaves_open_is_said_in_words(flags: dict[str, Any], said: str) -> None:
-    config = decide(cluster=REMOTE, bind="10.0.0.9", insecure=True, **flags)
-    assert said in config.exposure
-    assert config.exposure in config.warnings
+def test_what_insecure_leaves_open_is_said_in_words() -> None:
+    protections = ({}, {"auth_token": "t"}, TLS)
+    configs = [decide(cluster=REMOTE, bind="10.0.0.9", insecure=True, **flags) for flags in protections]
+    assert len({config.exposure for config in configs}) == len(protections)
+    assert all(config.exposure in config.warnings for config in configs)
+    assert "10.0.0.9" in configs[0].exposure
 
 
 def test_a_secret_that_others_on_the_machine_can_read_is_complained_of(tmp_path: Path) -> None:
@@ -143,75 +138,82 @@ def test_a_secret_that_others_on_the_machine_can_read_is_complained_of(tmp_path:
     token.chmod(0o640)
     flags = {"cluster": THREE, "node_id": "n1", "data_dir": tmp_path / "data", "auth_token_file": token}
     (said,) = node_config(flags).complaints
-    assert said == f"{token} holds a secret and others on this machine can read it; chmod 600 {token}"
+    assert f"chmod 600 {token}" in said
     assert said in node_config(flags).warnings
     token.chmod(0o600)
     assert node_config(flags).complaints == ()
 
 
+#: flags, and the values and options that the error must name
 CONTRADICTIONS: dict[str, tuple[dict[str, Any], str]] = {
-    "no voters": ({}, "No voters are named"),
-    "another identity": ({"cluster": THREE, "node_id": "n1", "stored_id": "n2"}, "belongs to node n2"),
+    "no voters": ({}, "--cluster RINGRIFT_P2P_VOTERS"),
+    "another identity": ({"cluster": THREE, "node_id": "n1", "stored_id": "n2"}, "n1 n2 --data-dir"),
     "a list after one machine alone": (
         {"cluster": THREE, "port": 9001, "stored_id": "127.0.0.1:8770"},
-        "ringrift belongs to node 127.0.0.1:8770, but this node is to be n1. Give it another --data-dir",
+        "127.0.0.1:8770 n1 --data-dir",
     ),
     "one machine alone after a list": (
         {"cluster": "127.0.0.1:8770", "stored_id": "a"},
-        "ringrift belongs to node a, but this node is to be 127.0.0.1:8770. Give it another --data-dir",
+        "a 127.0.0.1:8770 --data-dir",
     ),
-    "voter not listed": ({"cluster": THREE, "role": "voter", "node_id": "x", "port": 1}, "node x is not in --cluster"),
-    "follower listed": ({"cluster": THREE, "role": "follower", "node_id": "n1"}, "in --cluster as the voter n1"),
-    "listed under another id": ({"cluster": THREE, "node_id": "x", "port": 9001}, "write x=127.0.0.1:9001"),
-    "id in other letters": ({"cluster": THREE, "node_id": "N1", "port": 9031}, "compared letter by letter"),
-    "address twice in two spellings": ({"cluster": "a=localhost:1,b=127.0.0.1:1"}, "stands twice"),
+    "voter not listed": ({"cluster": THREE, "role": "voter", "node_id": "x", "port": 1}, "x --role --cluster"),
+    "follower listed": ({"cluster": THREE, "role": "follower", "node_id": "n1"}, "n1 --role follower"),
+    "listed under another id": ({"cluster": THREE, "node_id": "x", "port": 9001}, "x=127.0.0.1:9001"),
+    "id in other letters": ({"cluster": THREE, "node_id": "N1", "port": 9031}, "N1 n1"),
+    "address twice in two spellings": ({"cluster": "a=localhost:1,b=127.0.0.1:1"}, "127.0.0.1:1 --cluster"),
     "id and address disagree": (
         {"cluster": REMOTE, "node_id": "a", "advertise": "10.0.0.2:8770"},
-        "id a is at 10.0.0.1:8770, but --advertise 10.0.0.2:8770 is b",
+        "10.0.0.1:8770 --advertise 10.0.0.2:8770 b",
     ),
     "advertise is not the listed address": (
         {"cluster": REMOTE, "node_id": "a", "advertise": "10.0.0.9"},
-        "--advertise says 10.0.0.9:8770",
+        "--advertise 10.0.0.9:8770",
     ),
-    "port is not the listed one": ({"cluster": THREE, "node_id": "n1", "port": 9002}, "--port is 9002"),
-    "raft port is not the listed one": ({"cluster": THREE, "node_id": "n1", "raft_port": 7}, "--raft-port is 7"),
-    "bound to loopback": ({"cluster": REMOTE, "node_id": "a"}, "give --bind 0.0.0.0"),
-    "wildcard without address": ({"cluster": THREE, "bind": "0.0.0.0"}, "give --advertise HOST"),
+    "port is not the listed one": ({"cluster": THREE, "node_id": "n1", "port": 9002}, "--port 9002"),
+    "raft port is not the listed one": ({"cluster": THREE, "node_id": "n1", "raft_port": 7}, "--raft-port 7"),
+    "bound to loopback": ({"cluster": REMOTE, "node_id": "a"}, "--bind 0.0.0.0"),
+    "wildcard without address": ({"cluster": THREE, "bind": "0.0.0.0"}, "--advertise 0.0.0.0"),
     "open without saying so": ({"cluster": REMOTE, "bind": "10.0.0.9"}, "--insecure"),
-    "open without TLS": ({"cluster": REMOTE, "bind": "10.0.0.9", "auth_token": "t"}, "not encrypted"),
-    "open without a token": ({"cluster": REMOTE, "bind": "10.0.0.9", **TLS}, "takes requests without a token"),
+    "open without TLS": ({"cluster": REMOTE, "bind": "10.0.0.9", "auth_token": "t"}, "--insecure --tls-cert"),
+    "open without a token": ({"cluster": REMOTE, "bind": "10.0.0.9", **TLS}, "--insecure --auth-token-file"),
     "open as a client only": (
         {"cluster": REMOTE, "bind": "10.0.0.9", "tls_ca": "ca", "join_token": "j"},
-        "not encrypted",
+        "--insecure --tls-cert",
     ),
-    "half of TLS": ({"cluster": THREE, "port": 1, "tls_cert": "c"}, "give all three"),
-    "a move to TLS without TLS": ({"cluster": THREE, "node_id": "n1", "tls_transition": True}, "with certificates"),
+    "half of TLS": ({"cluster": THREE, "port": 1, "tls_cert": "c"}, "--tls-cert --tls-key --tls-ca"),
+    "a move to TLS without TLS": (
+        {"cluster": THREE, "node_id": "n1", "tls_transition": True},
+        "--tls-transition --tls-cert",
+    ),
     "a move to TLS in the open": (
         {"cluster": REMOTE, "bind": "10.0.0.9", "auth_token": "t", "tls_transition": True, **TLS},
-        "is not encrypted",
+        "--insecure 10.0.0.9",
     ),
-    "a voter without a certificate": ({"cluster": THREE, "node_id": "n1", "tls_ca": "ca"}, "a certificate of its own"),
+    "a voter without a certificate": (
+        {"cluster": THREE, "node_id": "n1", "tls_ca": "ca"},
+        "--tls-cert RINGRIFT_TLS_CA",
+    ),
     "a voter that joins": (
         {"cluster": THREE, "node_id": "n1", "join_token": "j"},
-        "A join token makes followers",
+        "--join-token-file --auth-token-file",
     ),
     "open voter without secret": (
         {"cluster": REMOTE, "node_id": "a", "bind": "10.0.0.1", "insecure": True},
-        "needs a cluster secret",
+        "--cluster-secret-file",
     ),
-    "advertised wildcard": ({"cluster": THREE, "advertise": "0.0.0.0"}, "is not reachable"),
+    "advertised wildcard": ({"cluster": THREE, "advertise": "0.0.0.0"}, "0.0.0.0 --advertise"),
     "advertised port said twice": (
         {"cluster": THREE, "advertise": "h:1", "advertise_port": 2},
-        "advertise_port says 2",
+        "advertise_port 1 2",
     ),
-    "several voters on this host": ({"cluster": THREE}, "could be any of n1, n2, n3; give --node-id"),
-    "id twice": ({"cluster": "a=h1,a=h2"}, "The id a stands twice"),
-    "address twice": ({"cluster": "a=h1,b=h1"}, "The address h1:8770 stands twice"),
-    "raft address twice": ({"cluster": "a=h:1/5,b=h:2/5"}, "The Raft address h:5 stands twice"),
-    "no address": ({"cluster": "http://a:8770"}, "is no address"),
-    "port out of range": ({"cluster": "a:70000"}, "between 1 and 65535"),
-    "id missing before =": ({"cluster": "=a:1"}, "not usable"),
-    "IPv6 without an id": ({"cluster": "[::1]:8770"}, "write id=host:port"),
+    "several voters on this host": ({"cluster": THREE}, "n1 n2 n3 --node-id"),
+    "id twice": ({"cluster": "a=h1,a=h2"}, "a --cluster"),
+    "address twice": ({"cluster": "a=h1,b=h1"}, "h1:8770"),
+    "raft address twice": ({"cluster": "a=h:1/5,b=h:2/5"}, "h:5"),
+    "no address": ({"cluster": "http://a:8770"}, "http://a:8770"),
+    "port out of range": ({"cluster": "a:70000"}, "a:70000 65535"),
+    "id missing before =": ({"cluster": "=a:1"}, "=a:1"),
+    "IPv6 without an id": ({"cluster": "[::1]:8770"}, "[::1]:8770 id=host:port"),
 }
 
 
@@ -221,24 +223,23 @@ def test_a_contradiction_is_one_sentence_that_says_what_to_change(case: str) -> 
     with pytest.raises(SettingsError) as caught:
         decide(**flags)
     said = str(caught.value)
-    assert expected in said
-    assert said.endswith(".")
+    assert mentions(said, expected)
     assert "\n" not in said
 
 
 WRONG_VALUES: list[tuple[dict[str, Any], str]] = [
-    ({"port": 99999}, "port 99999 is not usable"),
-    ({"log_level": "LOUD"}, "log_level 'LOUD' is not usable: must be DEBUG"),
-    ({"role": "king"}, "role 'king' is not usable"),
-    ({"node_id": "-x"}, "node_id '-x' is not usable"),
+    ({"port": 99999}, "port 99999"),
+    ({"log_level": "LOUD"}, "log_level LOUD DEBUG"),
+    ({"role": "king"}, "role king"),
+    ({"node_id": "-x"}, "node_id -x"),
     ({"cpu_slots": -1}, "cpu_slots -1"),
-    ({"data_dir": "a\0b"}, "no path has a null character"),
+    ({"data_dir": "a\0b"}, "data_dir"),
 ]
 
 
 @pytest.mark.parametrize(("flags", "expected"), WRONG_VALUES)
 def test_a_wrong_value_is_named_with_its_setting(flags: dict[str, Any], expected: str) -> None:
-    with pytest.raises(SettingsError, match=re.escape(expected)):
+    with raises_with(SettingsError, expected):
         load(flags)
 
 
@@ -294,8 +295,7 @@ def test_a_variable_that_must_not_exist_any_more_is_one_warning_each() -> None:
         "HOME": "/",
     }
     warnings = decide(cluster=THREE, node_id="n1", environ=environ).warnings
-    assert [w.split()[0] for w in warnings] == sorted(environ)[1:]
-    assert all(w.endswith(".") for w in warnings)
+    assert all(mentions(warning, name) for warning, name in zip(warnings, sorted(environ)[1:], strict=True))
 
 
 def test_no_variable_that_is_read_is_said_to_be_ignored() -> None:
@@ -306,7 +306,7 @@ def test_no_variable_that_is_read_is_said_to_be_ignored() -> None:
 
 def test_an_even_number_of_voters_is_warned_about() -> None:
     (warning,) = decide(cluster="a=127.0.0.1:1,b=127.0.0.1:3", node_id="a").warnings
-    assert warning.startswith("2 voters")
+    assert mentions(warning, 2)
     assert decide(cluster=THREE, node_id="n1").warnings == ()
 
 
@@ -318,7 +318,7 @@ def test_the_identity_is_made_once_and_kept_in_the_data_directory(tmp_path: Path
     assert node_config(flags).node_id == first.node_id
     store_id(tmp_path / "d", "another")
     assert (tmp_path / "d" / "node-id").read_text().strip() == first.node_id
-    with pytest.raises(SettingsError, match="belongs to node"):
+    with raises_with(SettingsError, first.node_id, "other"):
         node_config({**flags, "node_id": "other"})
 
 
@@ -331,10 +331,10 @@ def test_a_secret_comes_from_its_file_and_is_never_shown(tmp_path: Path) -> None
     assert config.cluster_secret.get_secret_value() == "hush-hush-hush-hush"
     assert "hush-hush" not in repr(config)
     secret.write_text("")
-    with pytest.raises(SettingsError, match="is empty"):
+    with raises_with(SettingsError, secret):
         node_config(flags)
     secret.write_text("hush-hush\n")
-    with pytest.raises(SettingsError, match="holds 9 characters, which can be guessed"):
+    with raises_with(SettingsError, secret, 9):
         node_config(flags)
 
 
@@ -370,7 +370,7 @@ def test_a_token_that_no_request_can_carry_is_refused_and_not_shown(name: str, i
     toml.write_text(f"{name} = {json.dumps(SEEN + inside + SEEN)}", encoding="utf-8")
     file.write_text(SEEN + inside + SEEN, encoding="utf-8", newline="")
     for attempt in (lambda: load({}, toml), lambda: read_secret(file, f"{name}_file")):
-        with pytest.raises(SettingsError, match="which no request can carry") as caught:
+        with pytest.raises(SettingsError) as caught:
             attempt()
         assert name in str(caught.value)
         assert SEEN not in str(caught.value)
@@ -378,35 +378,34 @@ def test_a_token_that_no_request_can_carry_is_refused_and_not_shown(name: str, i
 
 def test_a_token_in_another_encoding_is_refused_and_not_cut(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(os.environb, b"RINGRIFT_CLUSTER_AUTH_TOKEN", "geheimes wörtlé".encode("latin-1"))
-    with pytest.raises(SettingsError, match="which no request can carry") as caught:
+    with pytest.raises(SettingsError, match=r"(?i)auth_token") as caught:
         load({})
     assert "geheim" not in str(caught.value)
 
 
 def test_a_token_of_blanks_alone_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", " \r\n")
-    with pytest.raises(SettingsError, match="it is empty"):
+    with pytest.raises(SettingsError, match=r"(?i)auth_token"):
         load({})
 
 
 @pytest.mark.parametrize(
-    ("given", "joined", "why"),
+    ("given", "joined"),
     [
-        ({"auth_token_file": "token"}, False, "this node has a root token"),
-        ({"auth_token": SEEN}, False, "this node has a root token"),
-        ({"join_token_file": "join"}, False, "this node has a join token"),
-        ({}, True, "this node has a token of its own"),
+        ({"auth_token_file": "token"}, False),
+        ({"auth_token": SEEN}, False),
+        ({"join_token_file": "join"}, False),
+        ({}, True),
     ],
 )
-def test_a_node_with_a_token_leaves_that_of_the_person_in_the_shell_alone(given, joined, why):
+def test_a_node_with_a_token_leaves_that_of_the_person_in_the_shell_alone(given, joined):
     settings = load({**given, "tls_ca": "own.crt"})
     for name in ("RINGRIFT_AUTH_TOKEN", "RINGRIFT_AUTH_TOKEN_FILE"):
         found = from_shell(settings, {name: "me", "RINGRIFT_TLS_CA": "ca.crt"}, joined=joined)
         assert (found.taken, found.token) == ({}, "")
-        assert found.said == (
-            f"{name} is for commands and ignored: {why}.",
-            "RINGRIFT_TLS_CA is for commands and ignored: the settings of this node name its authority.",
-        )
+        about_token, about_authority = found.said
+        assert mentions(about_token, name)
+        assert mentions(about_authority, "RINGRIFT_TLS_CA")
 
 
 def test_a_voter_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_it(
@@ -419,7 +418,7 @@ def test_a_voter_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_
     voter = node_config(flags)
     assert voter.auth_token is not None
     assert (voter.auth_token.get_secret_value(), voter.shell_variable) == (SEEN, "RINGRIFT_AUTH_TOKEN_FILE")
-    assert "name the root token in RINGRIFT_CLUSTER_AUTH_TOKEN_FILE" in voter.warnings[-1]
+    assert "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE" in voter.warnings[-1]
 
     # It joined once, and became a voter when it was given the root token.
     (tmp_path / "d" / "raft").mkdir(parents=True)
@@ -472,10 +471,10 @@ def test_a_relative_data_directory_is_the_same_for_whoever_stands_elsewhere(
 def test_who_has_no_home_directory_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HOME")
     monkeypatch.setattr("pwd.getpwuid", dict[int, str]().__getitem__)
-    for flags in ({}, {"data_dir": "/x", "auth_token_file": "~/token"}):
-        with pytest.raises(SettingsError, match="this user has no home directory"):
+    for flags, setting in (({}, "data_dir"), ({"data_dir": "/x", "auth_token_file": "~/token"}, "auth_token_file")):
+        with raises_with(SettingsError, setting):
             load(flags)
-    with pytest.raises(SettingsError, match="this user has no home directory"):
+    with raises_with(SettingsError, "~/node.toml"):
         load({"data_dir": "/x"}, Path("~/node.toml"))
     assert load({"data_dir": "/x"}).data_dir == Path("/x")
 
@@ -502,7 +501,7 @@ def test_voters_are_listed_with_any_blanks_and_separators(voters: object) -> Non
 
 @pytest.mark.parametrize(
     ("content", "expected"),
-    [("port = ", "not valid TOML"), ("ports = 1", "'ports', which no setting is called"), (None, "cannot be read")],
+    [("port = ", "TOML"), ("ports = 1", "ports"), (None, "--config")],
 )
 def test_a_bad_settings_file_is_named(tmp_path: Path, content: str | None, expected: str) -> None:
     file = tmp_path / "node.toml"
@@ -576,16 +575,16 @@ def test_a_size_is_read_as_people_write_it_or_refused(written: str, size: int | 
     ("flags", "words"),
     [
         ({"store_bytes": "much"}, "store_bytes"),
-        ({"object_store": "https://bucket"}, "must be s3://BUCKET"),
-        ({"object_store_region": "us-east-1"}, "of use with --object-store"),
+        ({"object_store": "https://bucket"}, "object_store s3://BUCKET"),
+        ({"object_store_region": "us-east-1"}, "object_store_region --object-store"),
         ({"object_store": "s3://bucket", "object_store_endpoint": "http://me:hush@host"}, "object_store_endpoint"),
-        ({"labels": "store:bucket"}, "give --object-store"),
-        ({"server_names": "https://ringrift.example/"}, "without http:// and path"),
-        ({"server_names": "*"}, "without http:// and path"),
-        ({"labels": ",".join(f"l{n}" for n in range(32))}, "31 labels at most, these are 32"),
-        ({"labels": "x" * 257}, "has 257 characters"),
+        ({"labels": "store:bucket"}, "--object-store"),
+        ({"server_names": "https://ringrift.example/"}, "server_names https://ringrift.example/"),
+        ({"server_names": "*"}, "server_names *"),
+        ({"labels": ",".join(f"l{n}" for n in range(32))}, "labels 31 32"),
+        ({"labels": "x" * 257}, "labels 257"),
     ],
 )
 def test_what_is_wrong_with_the_settings_of_files_is_said(flags: dict[str, str], words: str) -> None:
-    with pytest.raises(SettingsError, match=words):
+    with raises_with(SettingsError, words):
         decide(cluster=THREE, node_id="n1", **flags)

@@ -13,6 +13,7 @@ from ringrift_cluster.fleet.founding import founding_voters
 from ringrift_cluster.fleet.install import Order, why_not
 from ringrift_cluster.fleet.on_machine import listening_place
 from ringrift_cluster.fleet.wheel import Wheel
+from tests.support.mentioned_words import mentions, raises_with
 
 
 @pytest.mark.parametrize(
@@ -33,16 +34,16 @@ def test_the_voters_are_listed_alike_whatever_their_order(
 @pytest.mark.parametrize(
     ("hosts", "listed", "said"),
     [
-        ({"a": "n1", "b": "n2"}, "", "name 1, 3 or 5 machines"),
-        ({"a": "n1", "b": "n1", "c": "n2"}, "", "stands twice"),
-        ({"a": "n1", "b": "127.0.0.1", "c": "n2"}, "", "b is at a loopback address"),
-        ({"a": "n1"}, "b=n1", "a is not both"),
-        ({"a": "n1"}, "a=n1 b=n2 c=n3", "b is not both"),
-        ({"a": ""}, "", "is no address"),
+        ({"a": "n1", "b": "n2"}, "", "2 3 5"),
+        ({"a": "n1", "b": "n1", "c": "n2"}, "", "n1:8770"),
+        ({"a": "n1", "b": "127.0.0.1", "c": "n2"}, "", "b"),
+        ({"a": "n1"}, "b=n1", "a --cluster"),
+        ({"a": "n1"}, "a=n1 b=n2 c=n3", "b --cluster"),
+        ({"a": ""}, "", "a=:8770/8771"),
     ],
 )
 def test_a_list_that_makes_no_good_cluster_is_refused(hosts: dict[str, str], listed: str, said: str) -> None:
-    with pytest.raises(SettingsError, match=said):
+    with raises_with(SettingsError, said):
         founding_voters(hosts, tuple(listed.split()), {})
 
 
@@ -56,13 +57,13 @@ OURS = {"release": "1", "authority": hashlib.sha256(CA).hexdigest()}
     [
         ({}, True, ""),
         (OURS, True, ""),
-        ({"release": "1"}, True, "/n/a has a node of another cluster"),
-        ({"release": "1", "authority": "another"}, True, "/n/a has a node of another cluster"),
+        ({"release": "1"}, True, "/n/a"),
+        ({"release": "1", "authority": "another"}, True, "/n/a"),
         ({"release": "1", "authority": "another"}, False, ""),
         ({"authority": "another"}, True, ""),  # it was never started
-        ({"taken": [8771]}, False, "port 8771 is taken"),
+        ({"taken": [8771]}, False, "8771"),
         ({**OURS, "taken": [8770, 8771], "pid": 7}, True, ""),  # by this node itself
-        ({"platform": "darwin-arm64"}, False, "nodes run on Linux"),
+        ({"platform": "darwin-arm64"}, False, "Linux"),
     ],
 )
 def test_a_node_is_not_installed_where_it_would_replace_another_one(
@@ -70,7 +71,7 @@ def test_a_node_is_not_installed_where_it_would_replace_another_one(
 ) -> None:
     order = Order(Wheel("", b""), (), files={"tls_ca": CA}, founds=founds)
     why = why_not({**FREE, **there}, order)
-    assert why.startswith(said)
+    assert mentions(why, said)
     assert bool(why) == bool(said)
 
 

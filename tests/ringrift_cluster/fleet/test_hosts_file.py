@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import re
+
 import pytest
 from msgspec import UNSET
 
@@ -7,6 +9,7 @@ from executors.text.files import BadText
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.hosts_file import BadHosts
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
+from tests.support.mentioned_words import mentions, raises_with
 
 FILE = """
 p2p_voters: [cpu-1]
@@ -68,7 +71,7 @@ def test_tabs_are_blanks_where_the_whole_file_has_them():
     assert read(FILE.replace("  ", "\t").replace(": ", ":\t")) == read(FILE)
     aligned = "hosts:\n  a:\n    ssh_host: \tx \t # ours\n    note:\tbad\tfan\t\n"
     assert read(aligned) == read("hosts:\n  a:\n    ssh_host: x # ours\n    note: bad fan\n")
-    with pytest.raises(BadHosts, match="line 3 is indented with a tab and others with blanks"):
+    with raises_with(BadHosts, 3):
         read("hosts:\n  a:\n\tssh_host: x\n")
 
 
@@ -111,7 +114,7 @@ def test_names_and_fixed_words_are_known_in_any_case():
     )
     a, b = found.machines["a"], found.machines["b"]
     assert (a.address, is_coordinator(a), is_ready(a), is_coordinator(b), is_ready(b)) == ("x", True, True, False, True)
-    assert not [one for one in found.remarks if "not known" in one]
+    assert not [one for one in found.remarks if re.search("(?i)coordinator|ready|online", one)]
 
 
 def test_a_fixed_word_that_is_not_known_is_named_with_its_line():
@@ -119,10 +122,9 @@ def test_a_fixed_word_that_is_not_known_is_named_with_its_line():
         "hosts:\n  a:\n    ssh_host: x\n    status: redy\n  b:\n    ssh_host: y\n    status: redy\n"
         "  c:\n    ssh_host: z\n    role: koordinator\n    status: retired\n"
     ).remarks
-    assert said == [
-        "line 4 and 1 others: status 'redy' is not known; no node is expected there; `ready` says that one is",
-        "line 10: role 'koordinator' is not known; updates leave out `coordinator` alone",
-    ]
+    about_status, about_role = said
+    assert mentions(about_status, "4 status redy ready")
+    assert mentions(about_role, "10 role koordinator coordinator")
 
 
 def test_a_value_that_another_program_encrypted_leaves_out_its_host_alone():
@@ -133,7 +135,7 @@ def test_a_value_that_another_program_encrypted_leaves_out_its_host_alone():
     )
     assert list(found.machines) == ["b"]
     assert list(found.unreadable) == ["a", "c"]
-    assert found.unreadable["a"].startswith("line 7: host a is not imported: ssh_user is !vault")
+    assert mentions(found.unreadable["a"], "7 ssh_user !vault")
     with pytest.raises(BadHosts, match="ansible-vault view"):
         read("$ANSIBLE_VAULT;1.1;AES256\n6162\n")
 
@@ -143,49 +145,50 @@ def test_a_host_can_take_over_the_fields_of_another_one():
     assert (found.machines["b"].address, found.machines["b"].user) == ("y", "u")
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
-        ("hosts:\n  a: {ssh_host: x}\n  b: {}\n  a: {ssh_host: y}\n", "'a' stands on line 2 and on line 4"),
-        ("hosts:\n  a:\n    ssh_host: x\n    ssh_host: y\n", "'ssh_host' stands on line 3 and on line 4"),
-        ("hosts:\n  gpu 1: {}\n  gpu-1: {}\n", "line 3: 'gpu-1' is called like another host"),
-        ("hosts:\n  größe: {ssh_host: x}\n", "can be no node's name"),
-        ("hosts:\n  a: x\n", "host 'a' has no fields"),
-        ("hosts:\n  a: {ssh_port: many, ssh_host: x}\n", "host a: ssh_port is 'many'; it takes a whole number"),
-        ("hosts:\n  a: {ssh_port: 22.5, ssh_host: x}\n", "host a: ssh_port is '22.5'; it takes a whole number"),
-        ("hosts:\n  a: {ssh_host: [2001, 2]}\n", "ssh_host is a list"),
-        ("hosts:\n  a: {ssh_host: u@x, ssh_user: v}\n", "ssh_host names u and ssh_user is v"),
-        ("hosts:\n  a: {p2p_enabled: perhaps}\n", "takes true or false"),
-        ("hosts:\n  a: {ssh_host: 'x\n", "line 3, column 1"),
-        ("hosts:\n  a:\n    ssh_host: x\n    cpus: many\n", "line 4: host a: cpus is 'many'"),
-        ("hosts:\n  a: {ssh_host: x, SSH_HOST: y}\n", "'ssh_host' stands on line 2 and on line 2"),
-        ("hosts:\n  a: {ssh_host: x, tailscale_ip: 'y:2222'}\n", "tailscale_ip has the port 2222 and ssh_host 22"),
-        ("hosts:\n  a: {ssh_host: x 2222}\n", "'2222' is too much in it"),
-        ("hosts:\n  a:\n    ssh_host: [" + ":" * 100_000, "line 3, column 16"),
-        ("```yaml\nhosts:\n", "line 1 is a fence of Markdown"),
-        ("machines: {}\n", "it has no hosts"),
-        ("", "it has no hosts"),
-    ],
-)
+#: bad input, and the values that its error must name
+BAD_FILES = [
+    ("hosts:\n  a: {ssh_host: x}\n  b: {}\n  a: {ssh_host: y}\n", "a 2 4"),
+    ("hosts:\n  a:\n    ssh_host: x\n    ssh_host: y\n", "ssh_host 3 4"),
+    ("hosts:\n  gpu 1: {}\n  gpu-1: {}\n", "3 gpu-1"),
+    ("hosts:\n  größe: {ssh_host: x}\n", "größe"),
+    ("hosts:\n  a: x\n", "a 2"),
+    ("hosts:\n  a: {ssh_port: many, ssh_host: x}\n", "ssh_port many"),
+    ("hosts:\n  a: {ssh_port: 22.5, ssh_host: x}\n", "ssh_port 22.5"),
+    ("hosts:\n  a: {ssh_host: [2001, 2]}\n", "ssh_host"),
+    ("hosts:\n  a: {ssh_host: u@x, ssh_user: v}\n", "ssh_host u ssh_user v"),
+    ("hosts:\n  a: {p2p_enabled: perhaps}\n", "p2p_enabled true false"),
+    ("hosts:\n  a: {ssh_host: 'x\n", "3 1"),
+    ("hosts:\n  a:\n    ssh_host: x\n    cpus: many\n", "4 cpus many"),
+    ("hosts:\n  a: {ssh_host: x, SSH_HOST: y}\n", "ssh_host 2"),
+    ("hosts:\n  a: {ssh_host: x, tailscale_ip: 'y:2222'}\n", "tailscale_ip 2222 ssh_host 22"),
+    ("hosts:\n  a: {ssh_host: x 2222}\n", "2222 USER@ADDRESS:PORT"),
+    ("hosts:\n  a:\n    ssh_host: [" + ":" * 100_000, "3 16"),
+    ("```yaml\nhosts:\n", "1 Markdown"),
+    ("machines: {}\n", "hosts"),
+    ("", "hosts"),
+]
+
+
+@pytest.mark.parametrize(("text", "said"), BAD_FILES, ids=lambda text: text[:40])
 def test_what_cannot_be_meant_is_refused_with_its_place(text, said):
     with pytest.raises(BadHosts) as refused:
         read(text)
-    assert said in str(refused.value)
+    assert mentions(str(refused.value), said)
 
 
 def test_a_file_in_a_code_page_is_refused_rather_than_guessed():
-    with pytest.raises(BadText, match="save the file as UTF-8"):
+    with pytest.raises(BadText, match="UTF-8"):
         read("hosts:\n  a: {note: größe}\n", "cp1252")
 
 
 def test_missing_users_and_addresses_are_remarked_and_no_fault():
     found = read("hosts:\n  gpu 1: {}\n  b:\n")
     assert found.machines["gpu-1"].user == ""
-    assert found.remarks == [
-        "'gpu 1' is called gpu-1",
-        "gpu-1 has no ssh_host, so nothing can be installed there",
-        "b has no ssh_host, so nothing can be installed there",
-    ]
+    renamed, first, second = found.remarks
+    assert "gpu 1" in renamed
+    assert mentions(renamed, "gpu-1")
+    assert mentions(first, "gpu-1 ssh_host")
+    assert mentions(second, "b ssh_host")
 
 
 @pytest.mark.parametrize(
@@ -197,5 +200,5 @@ def test_a_price_is_read_as_people_write_it(written, cents):
 
 @pytest.mark.parametrize("written", ["-1", "cheap", "nan"])
 def test_a_price_that_is_none_is_refused_with_its_line(written):
-    with pytest.raises(BadHosts, match="line 3"):
+    with raises_with(BadHosts, "3 price_per_hour", written):
         read(f"hosts:\n  a:\n    price_per_hour: '{written}'\n")

@@ -9,10 +9,12 @@ import shutil
 import subprocess
 import sys
 import tarfile
+import venv
 import zipfile
 from pathlib import Path
 from types import SimpleNamespace
 
+import pip
 import pytest
 
 from executors.machine import torch_builds
@@ -20,6 +22,7 @@ from executors.machine.torch_builds import TORCH_VERSION
 from ringrift_cluster.fleet import libraries, private_python, wheel
 from ringrift_cluster.fleet.libraries import PINS_FILE, VirtualEnvironment
 from ringrift_cluster.fleet.node_service import ServiceFailed
+from tests.support.mentioned_words import raises_with
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
 FAKE_TORCH = """
@@ -49,6 +52,14 @@ def publish(index: Path, name: str, version: str, metadata: str = "", files: dic
     return path
 
 
+def lend_pip(env: Path) -> None:
+    """Create a virtual environment that uses the pip of the tests, because installing pip takes seconds."""
+    venv.create(env, symlinks=True)
+    (site,) = env.glob("lib/python3*/site-packages")
+    (site / "pip").symlink_to(Path(pip.__file__).parent)
+    (env / "bin" / "pip").touch()
+
+
 @pytest.fixture
 def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Publish a release that needs torch. The newest versions on the simulated PyPI are not the pinned ones."""
@@ -72,7 +83,13 @@ def release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return publish(tmp_path, "release", "1", needs, {PINS_FILE: f"torch=={TORCH_VERSION}\nnvidia-ml-py==1\n"})
 
 
-def test_torch_follows_the_driver(release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("every_build", [False, pytest.param(True, marks=pytest.mark.long("fleet"))])
+def test_torch_follows_the_driver(
+    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, every_build: bool
+) -> None:
+    if not every_build:
+        lend_pip(tmp_path / "env")
+
     def install(driver: str, *gpus: str, visible: str | None = None, extras: str = "") -> set[str]:
         simulate_nvidia_smi(tmp_path / "bin", driver, *gpus)
         VirtualEnvironment(tmp_path / "env", visible, lambda line: None).install(release, extras)
@@ -80,20 +97,24 @@ def test_torch_follows_the_driver(release: Path, tmp_path: Path, monkeypatch: py
         assert "nvidia_ml_py-1" in names
         return {name for name in names if name.startswith(("torch", "nvidia_cudnn"))}
 
-    assert install("580.65", "8.9", visible="", extras="workloads") == {f"torch-{TORCH_VERSION}+cpu"}
-    assert install("580.65", "8.9") == {f"torch-{TORCH_VERSION}", "nvidia_cudnn_cu13-1"}
+    if every_build:
+        assert install("580.65", "8.9", visible="", extras="workloads") == {f"torch-{TORCH_VERSION}+cpu"}
+    assert install("580.65", "8.9", extras="" if every_build else "workloads") == {
+        f"torch-{TORCH_VERSION}",
+        "nvidia_cudnn_cu13-1",
+    }
     for_cuda_12 = {f"torch-{TORCH_VERSION}+cu126", "nvidia_cudnn_cu12-1"}
     assert install("570.148", "8.9") == for_cuda_12
     assert install("570.148") == for_cuda_12, "a driver that is not loaded changes nothing"
     assert install("570.148", "8.9", visible="") == for_cuda_12
 
     monkeypatch.setenv("GPU_DENIED", "1")
-    with pytest.raises(ServiceFailed, match="finds no GPU"):
+    with pytest.raises(ServiceFailed, match="GPU"):
         install("570.148", "8.9")
 
 
 @pytest.mark.parametrize(
-    ("gpu", "free_bytes", "message"), [("12.0", 10**11, "580"), ("8.9", libraries.CPU_TORCH_BYTES * 2, "9250 MB")]
+    ("gpu", "free_bytes", "message"), [("12.0", 10**11, "580"), ("8.9", libraries.CPU_TORCH_BYTES * 2, "9250")]
 )
 def test_an_old_driver_or_a_small_disk_is_reported_before_any_change(
     release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gpu: str, free_bytes: int, message: str
@@ -146,6 +167,6 @@ def test_only_an_unfinished_interpreter_is_replaced(tmp_path: Path, monkeypatch:
     foreign = tmp_path / "other" / private_python.DIRECTORY / "notes"
     foreign.parent.mkdir(parents=True)
     foreign.touch()
-    with pytest.raises(ServiceFailed, match="not created by this command"):
+    with raises_with(ServiceFailed, foreign.parent):
         private_python.provide({}, str(tmp_path), "other")
     assert foreign.exists()

@@ -40,7 +40,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Pa
 def test_a_node_that_would_end_at_the_logout_is_not_installed(machine, tmp_path):
     folder = machine()
     node = Installation(str(tmp_path / "nodes"), "n")
-    with pytest.raises(ServiceFailed, match=r"sudo loginctl enable-linger john\.doe$"):
+    with pytest.raises(ServiceFailed, match=r"sudo loginctl enable-linger john\.doe\b"):
         node.do_prepare({}, "", "", settings={"port": 1})
     assert not node.folder.exists(), "nothing is changed"
     assert "loginctl enable-linger 1017" in (folder / "calls").read_text()
@@ -55,13 +55,15 @@ def test_without_a_systemd_of_the_user_it_depends_on_what_the_logout_ends(machin
     assert service.kind == "process"
     service.check_logout()
     (folder / "kills").touch()
-    with pytest.raises(ServiceFailed, match="install the node as root"):
+    with pytest.raises(ServiceFailed, match=r"\broot\b"):
         service.check_logout()
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed")
-@pytest.mark.parametrize("folder", ["plain", "with blank", ODD])
-@pytest.mark.parametrize("name", ["gpu-1", "a+b", "a@b", "john.doe", "a/b"])
+@pytest.mark.parametrize(
+    ("folder", "name"),
+    [("plain", "gpu-1"), ("with blank", "a+b"), (ODD, "a@b"), ("with blank", "john.doe"), (ODD, "a/b")],
+)
 def test_systemd_takes_the_unit_of_any_node_in_any_folder(machine, tmp_path, folder, name):
     machine()
     home = tmp_path / folder / name

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import shutil
 import subprocess
 import tomllib
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -16,6 +18,9 @@ from ringrift_cluster.fleet import node_service, on_machine, wheel
 from ringrift_cluster.fleet.on_machine import Installation, Service, ServiceFailed
 from ringrift_cluster.fleet.wheel import NoWheel, Wheel
 from tests.support.libraries import lend_libraries
+from tests.support.mentioned_words import mentions, raises_with
+
+wheel_of = cache(wheel.of_this_code)
 
 
 @pytest.fixture
@@ -32,7 +37,7 @@ def prepare(node: Installation, made: Wheel, settings: Any = None, **files: byte
 
 
 def test_releases_lie_beside_each_other_and_a_link_says_which_is_next(node: Installation) -> None:
-    first, second = wheel.of_this_code("1.0"), wheel.of_this_code("2.0")
+    first, second = wheel_of("1.0"), wheel_of("2.0")
     for settings in (None, {}):
         with pytest.raises(ServiceFailed, match="fleet install n"):
             prepare(node, first, settings)
@@ -57,14 +62,14 @@ def test_releases_lie_beside_each_other_and_a_link_says_which_is_next(node: Inst
             cwd=node.folder,
         )
         assert made.version in said.stdout.decode()
-    with pytest.raises(ServiceFailed, match="is not installed"):
+    with raises_with(ServiceFailed, "3.0-0"):
         node.do_switch({}, "3.0-0", restart=False)
 
 
 def test_one_request_waits_for_a_node_to_become_ready_and_for_no_dead_one(
     node: Installation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    prepare(node, wheel.of_this_code("1.0"), {"port": 1})
+    prepare(node, wheel_of("1.0"), {"port": 1})
     monkeypatch.setattr(on_machine, "LOOK_S", 0.0)
     looks = 0
 
@@ -99,13 +104,13 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
         fcntl.flock(held, fcntl.LOCK_EX)
 
         def say(sentence: str) -> None:
-            if "another command installs" in sentence:
+            if not told:
                 told.append(sentence)
                 fcntl.flock(held, fcntl.LOCK_UN)  # the other one ends
 
         monkeypatch.setattr(node_service, "say", say)
-        assert prepare(node, wheel.of_this_code("1.0"), {"port": 1})
-    assert len(told) == 1
+        assert prepare(node, wheel_of("1.0"), {"port": 1})
+    assert mentions(told[0], node.folder)
 
 
 def test_a_disk_without_room_is_named_before_anything_is_installed(
@@ -113,8 +118,8 @@ def test_a_disk_without_room_is_named_before_anything_is_installed(
 ) -> None:
     (node.folder / "env" / "installed.json").unlink()
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=3_000_000))
-    with pytest.raises(ServiceFailed, match="has 3 MB free, and a node needs 250"):
-        prepare(node, wheel.of_this_code("1.0"), {"port": 1})
+    with raises_with(ServiceFailed, "3 250"):
+        prepare(node, wheel_of("1.0"), {"port": 1})
 
 
 @pytest.mark.parametrize(
@@ -128,7 +133,8 @@ def test_torch_is_chosen_for_the_gpus_that_the_node_offers(tmp_path: Path, setti
     assert node._offered_gpus() == visible
 
 
-def test_old_releases_go_but_not_the_one_that_runs(node: Installation) -> None:
+def test_old_releases_go_but_not_the_one_that_runs(tmp_path: Path) -> None:
+    node = Installation(str(tmp_path), "n")
     releases = node.folder / "releases"
     for number in range(6):
         (releases / str(number)).mkdir(parents=True)
@@ -139,7 +145,8 @@ def test_old_releases_go_but_not_the_one_that_runs(node: Installation) -> None:
     assert len(left) <= on_machine.KEPT + 2
 
 
-def test_settings_are_toml_whatever_they_hold(node: Installation) -> None:
+def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
+    node = Installation(str(tmp_path), "n")
     given = {"labels": ['a"b', "\x7f\x01", "ü \U0001f600", "\\"], "port": 1, "starts_per_s": 0.5, "insecure": True}
     node.folder.mkdir(exist_ok=True)
     assert node._write_settings({}, {**given, "node_id": "n"})
@@ -147,18 +154,20 @@ def test_settings_are_toml_whatever_they_hold(node: Installation) -> None:
     assert node._write_settings({}, {"port": None})
     assert "port" not in node._settings()
     for value in ({"a": 1}, [None]):
-        with pytest.raises(ValueError, match="is no value of a setting"):
+        with raises_with(ValueError, json.dumps(value)):
             node._write_settings({}, {"labels": value})
     assert node._settings()["labels"] == given["labels"]
 
 
-def test_settings_that_an_earlier_release_wrote_as_json_are_mended(node: Installation) -> None:
+def test_settings_that_an_earlier_release_wrote_as_json_are_mended(tmp_path: Path) -> None:
+    node = Installation(str(tmp_path), "n")
+    node.folder.mkdir()
     path = node.folder / "node.toml"
     path.write_text('labels = null\nport = 3\nnode_id = "\\ud83d\\ude00"\n')
     assert node._write_settings({}, {})
     assert tomllib.loads(path.read_text())["node_id"] == "\U0001f600"
     path.write_text("port = = 3\n")
-    with pytest.raises(ServiceFailed, match="mend them"):
+    with raises_with(ServiceFailed, path):
         node._write_settings({}, {})
 
 
@@ -171,12 +180,12 @@ def test_a_folder_that_python_cannot_use_is_refused(tmp_path: Path, root: str, n
 
 
 def test_a_wheel_is_found_by_its_name_or_refused(tmp_path: Path) -> None:
-    made = wheel.of_this_code("1.0")
+    made = wheel_of("1.0")
     path = tmp_path / made.filename
     path.write_bytes(made.data)
     assert wheel.find(str(path)) == made == wheel.of_this_code("1.0")
-    for what, said in (("other.whl", "is no wheel"), (str(tmp_path / "gone" / made.filename), "cannot be read")):
-        with pytest.raises(NoWheel, match=said):
+    for what in ("other.whl", str(tmp_path / "gone" / made.filename)):
+        with raises_with(NoWheel, what):
             wheel.find(what)
-    with pytest.raises(NoWheel, match="neither a wheel nor a commit"):
+    with pytest.raises(NoWheel, match="nonsense"):
         wheel.of_commit("nonsense", tmp_path)

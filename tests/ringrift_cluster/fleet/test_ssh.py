@@ -16,6 +16,7 @@ import pytest
 from ringrift_cluster.fleet import ssh
 from ringrift_cluster.fleet.ssh import Access, MachineFailed, Shell
 from statemachine.settings import Machine
+from tests.support.mentioned_words import mentions, raises_with
 from tests.support.sshd import Sshd, latin_1, missing
 
 
@@ -52,8 +53,9 @@ async def test_a_new_host_key_is_taken_on_request_and_a_changed_one_never(server
     other = asyncssh.generate_private_key("ssh-ed25519").export_public_key().decode()
     known.write_text(f"[127.0.0.1]:{server.port} {other}")
     assert await ssh.new_host_key(machine, way) == "", "it is not new"
-    with pytest.raises(MachineFailed, match=r"check which machine answers there$"):
+    with raises_with(MachineFailed, "127.0.0.1") as caught:
         await Shell.open("n", machine, way)
+    assert "--accept-new" not in str(caught.value)
 
 
 async def test_a_directory_is_called_as_it_was_typed_whatever_the_locale_of_the_machine(
@@ -87,7 +89,7 @@ async def test_a_revoked_host_key_is_refused_always_and_never_advised_to_be_take
         known.write_text(f"gpu-1 nonsense\n{text}@revoked * {server.host_key}\n")
         for pinned in ("", server.host_key):
             access = Access(str(tmp_path / "nodes"), known_hosts=known)
-            with pytest.raises(MachineFailed, match="is marked as revoked in") as caught:
+            with raises_with(MachineFailed, "revoked", known) as caught:
                 await Shell.open("n", msgspec.structs.replace(machine, host_key=pinned), access)
             assert "--accept-new" not in str(caught.value)
 
@@ -108,7 +110,7 @@ async def test_what_takes_long_is_told_meanwhile(server: Sshd, tmp_path: Path, m
         await told.wait()
     with pytest.raises(MachineFailed, match="zip"):
         await asked
-    assert "another command installs into" in said[0]
+    assert mentions(said[0], tmp_path / "n")
     await shell.close()
 
 
@@ -143,7 +145,7 @@ async def test_an_alias_of_the_users_configuration_is_reached_as_with_ssh(openss
 @pytest.mark.parametrize(
     ("config", "said"),
     [
-        (b"Host gpubox\n  ProxyJump a\nHost a\n  ProxyJump b\nHost b\n  ProxyJump a\n", "go through itself"),
+        (b"Host gpubox\n  ProxyJump a\nHost a\n  ProxyJump b\nHost b\n  ProxyJump a\n", "ProxyJump"),
         (b"Host gpubox\n  Port many\n", "ssh_config line 2: .*many"),
     ],
 )
@@ -179,7 +181,7 @@ async def test_a_new_key_of_a_host_on_the_way_is_not_taken_with_that_of_the_mach
     way, machine = configured(openssh, tmp_path), Machine(address="127.0.0.1", port=openssh.port, jump="door")
     (tmp_path / "known_hosts").write_text("")
     assert await ssh.new_host_key(machine, way) == ""
-    with pytest.raises(MachineFailed, match="`ssh door` asks about its key") as caught:
+    with pytest.raises(MachineFailed, match=r"\bssh door\b") as caught:
         await Shell.open("n", machine, way)
     assert "--accept-new" not in str(caught.value)
 
@@ -194,9 +196,7 @@ async def test_a_locked_key_is_named_and_the_agent_unlocks_it(
     ways = ((Machine(address="gpubox"), locked), (Machine(address="gpubox", key_file=str(locked)), tmp_path / "none"))
     monkeypatch.setenv("SSH_AUTH_SOCK", str(tmp_path / "agent"))
     for machine, key_file in ways:
-        with pytest.raises(
-            MachineFailed, match=f"the key {locked} is locked with a passphrase; run `ssh-add {locked}`"
-        ):
+        with pytest.raises(MachineFailed, match=f"ssh-add {locked}"):
             await Shell.open("n", machine, configured(openssh, tmp_path, key_file=key_file))
 
     agent = subprocess.Popen(["ssh-agent", "-D", "-a", tmp_path / "agent"], stdout=subprocess.PIPE)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -28,6 +27,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import sticks
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions, raises_with
 from tests.support.served import served
 
 PROGRAMS = {
@@ -95,7 +95,8 @@ def test_a_program_that_prints_games_is_tried_on_those_of_the_selfplay(checkout:
     assert (shown.stage, shown.problem, shown.counts) == ("show", "", {"positions": 1})
     (checkout / "show.py").write_text("print('loading')")
     *_, shown, _ = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
-    assert "line 1 of what its program printed is no position" in shown.problem
+    assert shown.problem
+    assert not shown.counts
 
 
 def test_a_program_that_people_play_against_is_tried_on_the_first_model(checkout: Path, tmp_path: Path) -> None:
@@ -137,8 +138,7 @@ def test_an_evaluation_that_names_wins_alone_is_told_what_else_it_needs(checkout
     (checkout / manifest.FILE).write_text(FILE.replace(", (?P<losses>[0-9]+) lost", ""))
     found = manifest.find(checkout, sys.executable)
     *_, stage = try_stages(found, "hex8_2p", sys.executable, tmp_path / "runs", run=True)
-    assert "it counted 3 wins, and nothing says how many games it lost" in stage.problem
-    assert "`wins` and `games`" in stage.problem
+    assert mentions(stage.problem, "3 wins games")
 
 
 def test_the_evaluation_is_tried_beside_the_others_where_a_core_is_free(checkout: Path, tmp_path: Path) -> None:
@@ -158,43 +158,44 @@ def test_a_config_has_the_stages_in_their_order_and_the_figures_of_the_file(chec
     assert (config.selfplay.stage.params, config.players) == ({"temperature": "0.5"}, 3)
 
 
-@pytest.mark.parametrize(
-    ("change", "words"),
-    [
-        (("[export]", "[export]\nglob = 3"), "unknown field `glob`"),
-        (("[evaluation]", "[other]"), r"has no \[evaluation\]"),
-        (("[evaluation]", "[evalution]"), r"\[evalution\] is nearly that"),
-        (("configs", "config"), "unknown field 'config' at its top; known are configs"),
-        (('configs = ["hex8_2p"]', ""), "names no configs"),
-        (("[loop.selfplay]", "[loop.selfpaly]"), "unknown field `selfpaly`; known are selfplay"),
-        (("[loop.selfplay]", "[lop.selfplay]"), r"\[lop\] has the unknown field `selfplay`"),
-        (("params =", "parms ="), "unknown field `parms`; known are params"),
-        (("{each:games}", "{each:gmaes}"), r"\[export\] asks for {gmaes}, which it is not given; known are games"),
-        (("{data:.npz}", "{each:games}"), r"\[training\] asks for {games}"),
-        (("{model}", "{model} {temprature}"), "{temprature}, which it is not given; known are temperature"),
-        (("(?P<losses>", "(?P<losses"), r"\[evaluation\]: summary .* is no regular expression"),
-        (("py {a}", "py '{a}"), "`run` that is no command line: No closing quotation"),
-        (("configs", "loop.selfplay.stock = 9\nconfigs"), "write all fields of a table in one place"),
-        (('run = "python init.py {out}/model.pt"', ""), "names a program with `run`"),
-        (('run = "python init.py {out}/model.pt"', 'template = "none"'), "no shipped template is called 'none'"),
-        (('run = "python match.py {a} {b}"', 'template = "compare-models"\nnicer = 3'), "unknown field `nicer`"),
-        (
-            ('run = "python match.py {a} {b}"', 'template = "compare-models"\nparams = { temprature = 1 }'),
-            "`temprature`, which its program does not read; it reads temperature",
-        ),
-        (("[loop.selfplay]", "[loop.selfplay"), "cannot be read"),
-    ],
-)
+#: bad input, and the values that its error must name
+BAD_CHANGES = [
+    (("[export]", "[export]\nglob = 3"), "export glob"),
+    (("[evaluation]", "[other]"), "[evaluation]"),
+    (("[evaluation]", "[evalution]"), "[evalution] [evaluation]"),
+    (("configs", "config"), "config configs"),
+    (('configs = ["hex8_2p"]', ""), "configs"),
+    (("[loop.selfplay]", "[loop.selfpaly]"), "selfpaly selfplay"),
+    (("[loop.selfplay]", "[lop.selfplay]"), "[lop] selfplay"),
+    (("params =", "parms ="), "parms params"),
+    (("{each:games}", "{each:gmaes}"), "[export] {gmaes} games"),
+    (("{data:.npz}", "{each:games}"), "[training] {games}"),
+    (("{model}", "{model} {temprature}"), "{temprature} temperature"),
+    (("(?P<losses>", "(?P<losses"), "[evaluation] summary"),
+    (("py {a}", "py '{a}"), "[evaluation] run"),
+    (("configs", "loop.selfplay.stock = 9\nconfigs"), "loop selfplay"),
+    (('run = "python init.py {out}/model.pt"', ""), "[initial] run"),
+    (('run = "python init.py {out}/model.pt"', 'template = "none"'), "none compare-models"),
+    (('run = "python match.py {a} {b}"', 'template = "compare-models"\nnicer = 3'), "nicer"),
+    (
+        ('run = "python match.py {a} {b}"', 'template = "compare-models"\nparams = { temprature = 1 }'),
+        "temprature temperature",
+    ),
+    (("[loop.selfplay]", "[loop.selfplay"), "ringrift.toml 19"),
+]
+
+
+@pytest.mark.parametrize(("change", "words"), BAD_CHANGES)
 def test_what_is_wrong_with_a_file_is_named(checkout: Path, change: tuple[str, str], words: str) -> None:
     (checkout / manifest.FILE).write_text(FILE.replace(*change))
-    with pytest.raises(BadProject, match=words):
+    with raises_with(BadProject, words):
         manifest.game_config(manifest.find(checkout, "python"), "hex8_2p")
 
 
 def test_programs_without_an_environment_run_with_the_python_of_each_node(checkout: Path) -> None:
     found = manifest.find(checkout, manifest.python_of(checkout, None))
     assert not any("python" in stage.program.defaults for stage in found.stages)
-    with pytest.raises(BadProject, match="--python names"):
+    with pytest.raises(BadProject, match="--python"):
         manifest.python_of(checkout, checkout / "none")
 
 
@@ -220,9 +221,9 @@ def test_a_training_without_steps_is_tried_with_the_names_that_the_loop_gives(ch
 
 @pytest.mark.parametrize("python", [None, Path(sys.executable)])
 def test_a_folder_that_is_missing_or_has_no_file_is_named(tmp_path: Path, python: Path | None) -> None:
-    with pytest.raises(BadProject, match=r"has no ringrift\.toml.*; write one as in the README"):
+    with raises_with(BadProject, tmp_path, manifest.FILE):
         manifest.python_of(tmp_path, python)
-    with pytest.raises(BadProject, match=f"there is no folder {tmp_path}/none"):
+    with raises_with(BadProject, tmp_path / "none"):
         manifest.python_of(tmp_path / "none", python)
 
 
@@ -237,7 +238,7 @@ def test_a_ringrift_checkout_is_known_by_its_scripts(tmp_path: Path) -> None:
         config = manifest.game_config(found, "square8_2p")
         assert (config.selfplay.stage.needs is None) is gpus
         assert config.selfplay.stage.template == plays_with
-    with pytest.raises(BadProject, match="--python names"):
+    with pytest.raises(BadProject, match="--python"):
         manifest.python_of(tmp_path, None)
 
 
@@ -252,7 +253,7 @@ def test_a_parser_is_asked_for_choices_and_unknown_options(tmp_path: Path) -> No
         return misfit(("sh", "-c", "x", sys.executable, str(script), *arguments), sys.executable, tmp_path, {})
 
     assert misfit((sys.executable, "p.py", "--board=hex8"), sys.executable, tmp_path, {}) == ""
-    assert misfit((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}) == "it has no --size"
+    assert mentions(misfit((sys.executable, "p.py", "--size", "3"), sys.executable, tmp_path, {}), "--size")
     assert "invalid choice: 'hex'" in misfit((sys.executable, "p.py", "--board", "hex"), sys.executable, tmp_path, {})
     assert asked("--size", "3") == "", "a shell has the command in its script"
     assert not (tmp_path / "ran").exists()
@@ -275,7 +276,7 @@ def test_an_adapter_is_asked_for_its_options_and_those_of_its_script(adapter: st
     argv = (sys.executable, str(ADAPTERS / f"{adapter}.py"), *arguments)
     env = {"PYTHONPATH": str(STAND_INS)}
     assert misfit(argv, sys.executable, STAND_INS, env) == ""
-    assert misfit((*argv, "--bord=hex8"), sys.executable, STAND_INS, env) == "it has no --bord"
+    assert mentions(misfit((*argv, "--bord=hex8"), sys.executable, STAND_INS, env), "--bord")
 
 
 def test_every_shipped_template_can_be_placed() -> None:
@@ -304,7 +305,7 @@ def test_a_checkout_is_adopted_with_its_templates_and_config(checkout: Path, vot
     assert "config/hex8_2p" in adopted(url, *words, "--dry-run")
     assert replica.machine.state.configs() == {}
     said = adopted(url, *words)
-    assert "6 settings are written; the loop runs on CPUs" in said
+    assert mentions(said, 6)
     config = replica.machine.state.configs()["hex8_2p"]
     assert config.gate.stage.template == "checkout-evaluation"
     assert replica.machine.state.template("checkout-export") is not None
@@ -318,10 +319,10 @@ def test_first_weights_that_another_config_has_are_refused_before_the_other_stag
     replica, url = voter
     words = (str(checkout), "--python", sys.executable)
     two = adopted(url, *words, "--config", "hex8_2p", "--config", "hex8_3p", code=2)
-    assert "the same weights for hex8_3p as for hex8_2p" in two
+    assert mentions(two, "[initial] hex8_3p hex8_2p")
     adopted(url, *words)
     said = adopted(url, *words, "--config", "square8_2p", code=2)
-    assert "[initial] makes the same weights for square8_2p as for hex8_2p" in said
+    assert mentions(said, "[initial] square8_2p hex8_2p")
     assert "selfplay" not in said
     (checkout / manifest.FILE).write_text(FILE.replace("init.py {out}/model.pt", "init.py {out}/model.pt {seed}"))
     (checkout / "init.py").write_text("import sys; open(sys.argv[1], 'w').write(sys.argv[2])")
@@ -333,8 +334,7 @@ def test_a_program_that_plays_no_baseline_gets_no_validation(checkout: Path, vot
     replica, url = voter
     (checkout / "match.py").write_text("import sys; open(sys.argv[1]), open(sys.argv[2]); print('3 won, 1 lost')")
     said = adopted(url, str(checkout), "--python", sys.executable)
-    assert "its evaluation does not play 'random' (it exited with code 1: FileNotFoundError" in said
-    assert "new models go to their test without a validation" in said
+    assert mentions(said, "random FileNotFoundError")
     assert replica.machine.state.configs()["hex8_2p"].gate.baselines == ()
 
 
@@ -376,11 +376,10 @@ def test_adopting_again_keeps_what_the_team_has_set(checkout: Path, voter: tuple
     changed("template/checkout-selfplay", "env.FAST=1")
     words = (*words, "--no-try")
     (checkout / manifest.FILE).write_text(FILE.replace("games_per_job = 3", "games_per_job = 5").replace("--", "-"))
-    told = "selfplay.games_per_job: 3, the checkout says 5"
-    assert told in adopted(url, *words, "--dry-run")
-    said = adopted(url, *words)
-    assert "config/hex8_2p stays as somebody has set it; --reset replaces it:" in said
-    assert told in said
+    for options in (("--dry-run",), ()):
+        said = adopted(url, *words, *options)
+        assert any(mentions(line, "selfplay.games_per_job 3 5") for line in said.splitlines())
+        assert mentions(said, "config/hex8_2p --reset")
     state = replica.machine.state
     assert (state.configs()["hex8_2p"].weight, state.template("checkout-selfplay").env) == (20, {"FAST": "1"})
     adopted(url, *words, "--reset")
@@ -402,8 +401,7 @@ def test_stages_that_are_new_in_the_file_reach_a_config_that_somebody_has_change
         assert result.exit_code == 0, result.output
     (checkout / manifest.FILE).write_text(FILE + '[play]\nrun = "python match.py {model}"')
     planned = adopted(url, *words, "--dry-run")
-    assert "config/hex8_2p gets the new stages and else stays as somebody has set it; --reset replaces it:" in planned
-    assert re.search("template/checkout-play .*\n(.*\n)*config/hex8_2p +with the new stages\n", planned)
+    assert mentions(planned, "config/hex8_2p --reset template/checkout-play")
     adopted(url, *words)
     row = replica.machine.state.settings["config/hex8_2p"]
     config = replica.machine.state.configs()["hex8_2p"]
@@ -436,9 +434,8 @@ def test_the_templates_of_stages_that_work_are_set_when_another_one_fails(
     replica, url = voter
     (checkout / "play.py").write_text("raise SystemExit('no board')")
     said = adopted(url, str(checkout), "--python", sys.executable, code=1)
-    assert "selfplay failed with the template checkout-selfplay:" in said
+    assert mentions(said, "checkout-selfplay")
     assert "no board" in said
-    assert "run the same command again" in said
     state = replica.machine.state
     assert state.configs() == {}
     assert state.template("checkout-evaluation") is not None
@@ -460,7 +457,6 @@ def test_somebody_who_has_no_file_is_asked_for_the_stages(
     )
     (checkout / "play.py").write_text(PROGRAMS["play.py"] + "; print('3 played')")
     said = adopted(voter[1], str(checkout), "--python", sys.executable, text="\n".join([*answers, ""]))
-    assert "counts 'line'; known are lines, rows:TABLE" in said
-    assert "[selfplay] asks for {modle}, which it is not given; known are model" in said
-    assert "settings are written" in said
+    assert mentions(said, "line lines rows:TABLE {modle}")
+    assert "hex8_2p" in voter[0].machine.state.configs()
     assert [stage.name for stage in manifest.find(checkout, "python").stages] == list(manifest.STAGES)

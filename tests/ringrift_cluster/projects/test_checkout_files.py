@@ -10,6 +10,7 @@ import pytest
 
 from ringrift_cluster.projects import checkout_files
 from ringrift_cluster.projects.manifest import BadProject
+from tests.support.mentioned_words import raises_with
 
 
 def git(folder: Path, *words: str) -> str:
@@ -111,19 +112,19 @@ def test_too_large_a_version_is_refused_with_what_makes_it_so(repository: Path) 
     write(repository, "models/old/a.pt", "models/old/b.pt")
     for name in "ab":
         os.truncate(repository / f"models/old/{name}.pt", checkout_files.MAX_BYTES * 6 // 10)
-    with pytest.raises(BadProject, match=r"have 600 MB, and a version may have 500: models/old has 600 MB"):
+    with raises_with(BadProject, "600 500 models/old"):
         checkout_files.find(repository)
     for name in "cde":
         write(repository, name)
         os.truncate(repository / name, checkout_files.MAX_BYTES)
-    with pytest.raises(BadProject, match="models has 600 MB"):
+    with raises_with(BadProject, "models 600"):
         checkout_files.find(repository)
 
 
 def test_what_git_says_is_passed_on_when_it_lists_nothing(repository: Path, monkeypatch) -> None:
     (repository / ".git/config").write_text("[broken")
-    with pytest.raises(BadProject, match=r"git does not list the files of .*: fatal: bad config"):
+    with pytest.raises(BadProject, match="fatal: bad config"):
         checkout_files.find(repository)
     monkeypatch.setenv("PATH", "")
-    with pytest.raises(BadProject, match="git cannot be run"):
+    with raises_with(BadProject, "git"):
         checkout_files.find(repository)

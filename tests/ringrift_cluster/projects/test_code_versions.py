@@ -12,6 +12,7 @@ from ringrift_cluster.projects.manifest import BadProject, Build
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
+from tests.support.mentioned_words import mentions, raises_with
 
 BUILD = """
 [build]
@@ -59,7 +60,7 @@ def test_what_git_ignores_is_missed_by_a_trial_and_named(checkout: Path, tmp_pat
     write(checkout, "play.py", text=line)
     problem = tried(checkout, tmp_path / "a")["selfplay"]
     told = code_versions.forgotten(problem, checkout, tmp_path / "a/othello")
-    assert told.startswith(f"{lost} is in {checkout}, but does not travel: git ignores it")
+    assert mentions(told, lost, checkout)
     assert code_versions.forgotten("SyntaxError in play.py, line 3", checkout, tmp_path / "a/othello") == ""
 
 
@@ -68,24 +69,24 @@ def test_a_failed_program_that_reads_a_list_of_files_is_told_of_the_files_themse
     stages = [StageResult(name, name, "JSONDecodeError") for name in ("export", "training")]
     found = manifest.find(checkout, "")
     listed, other = (stage.problem for stage in code_versions.explained(stages, found, checkout))
-    assert listed == "JSONDecodeError\n{inputs:games} is a file that lists paths; {each:games} gives the paths"
+    assert mentions(listed, "JSONDecodeError {inputs:games} {each:games}")
     assert other == "JSONDecodeError"
 
 
 def test_a_build_that_fails_or_makes_no_python_is_refused(checkout: Path, tmp_path: Path) -> None:
     write(checkout, manifest.FILE, text=f'{FILE}\n[build]\nrun = "cat data/book.txt"')
-    with pytest.raises(BadProject, match=r"(?s)git ignores it, .*`cat data/book.txt` ended with exit code 1"):
+    with raises_with(BadProject, "cat data/book.txt 1", checkout):
         tried(checkout, tmp_path / "a")
     write(checkout, manifest.FILE, text=f'{FILE}\n[build]\nrun = "true"\npython = "env/bin/python"')
-    with pytest.raises(BadProject, match=r"\[build\] leaves no program env/bin/python"):
+    with raises_with(BadProject, "[build] env/bin/python"):
         tried(checkout, tmp_path / "b")
     write(checkout, manifest.FILE, text=f'{FILE}\n[build]\npython = "/usr/bin/python3"')
-    with pytest.raises(BadProject, match="no path below the files"):
+    with raises_with(BadProject, "/usr/bin/python3"):
         tried(checkout, tmp_path / "c")
     write(checkout, manifest.FILE, text=FILE)
     (checkout / "out").symlink_to("/tmp")
     packed = code_versions.pack(manifest.find(checkout, ""), tmp_path)
-    assert "out is a link out of the checkout, and does not travel" in packed.notes
+    assert any(mentions(note, "out") for note in packed.notes)
 
 
 def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_path: Path, monkeypatch) -> None:
@@ -93,7 +94,7 @@ def test_a_file_that_cannot_be_read_ends_with_a_sentence(checkout: Path, tmp_pat
         raise PermissionError(13, "Permission denied", "secret.key")
 
     monkeypatch.setattr(code_versions.packed_tree, "pack", refuse)
-    with pytest.raises(BadProject, match=r"othello cannot be packed: .*secret\.key"):
+    with raises_with(BadProject, checkout, "secret.key"):
         tried(checkout, tmp_path / "a")
 
 

@@ -7,7 +7,10 @@ import json
 import os
 import random
 import shutil
+import subprocess
+import sys
 import tarfile
+import unicodedata
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,6 +23,7 @@ from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.security.secret_text import PREFIX
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
+from tests.support.mentioned_words import raises_with
 
 PEM, Format = serialization.Encoding.PEM, serialization.PrivateFormat
 PRIVATE = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
@@ -126,6 +130,19 @@ def test_the_ignore_file_leaves_out_and_forces_files(checkout: Path, encoding: s
     assert pack(checkout)[0] == {"data/books/a", "game.env", "sub/notes"}
 
 
+@pytest.mark.parametrize(("form", "locale"), [("NFD", "C.UTF-8"), ("NFC", "C")])
+def test_non_ascii_patterns_match_in_any_locale_and_normal_form(tmp_path: Path, form: str, locale: str) -> None:
+    write(tmp_path, "play.py", *(unicodedata.normalize(form, name) for name in ("größe/left-out", "größe/forced")))
+    (tmp_path / packing_rules.FILE).write_text(".*\ngröße/\n!größe/forced", "utf-8")
+    program = (
+        "import sys, pathlib; from ringrift_cluster.projects import checkout_files\n"
+        "print(*(path.rpartition('/')[2] for path in checkout_files.find(pathlib.Path(sys.argv[1])).paths))"
+    )
+    env = {**os.environ, "LC_ALL": locale, "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    packed = subprocess.check_output([sys.executable, "-c", program, tmp_path], env=env, text=True)
+    assert set(packed.split()) == {"play.py", "forced"}
+
+
 def test_a_forced_file_that_git_ignores_makes_the_version_differ_from_its_commit(checkout: Path) -> None:
     write(checkout, ".gitignore", text="book")
     write(checkout, packing_rules.FILE, text="!book")
@@ -139,7 +156,7 @@ def test_a_forced_file_that_git_ignores_makes_the_version_differ_from_its_commit
 @pytest.mark.parametrize("line", ["!../key", "!", "/", "!a**"])
 def test_an_invalid_line_is_refused(checkout: Path, line: str) -> None:
     write(checkout, packing_rules.FILE, text=f"*.log\n{line}")
-    with pytest.raises(BadProject, match="line 2"):
+    with raises_with(BadProject, 2, line, packing_rules.FILE):
         pack(checkout)
 
 

@@ -21,7 +21,7 @@ def test_every_shipped_file_is_listed_and_printed_byte_for_byte() -> None:
 
 
 def test_a_file_is_found_without_its_folder_and_near_names_are_told() -> None:
-    assert runner.invoke(app, ["examples", "rules.yml"]).stdout.startswith("# Alerts")
+    assert runner.invoke(app, ["examples", "rules.yml"]).stdout_bytes == (FOLDER / "prometheus/rules.yml").read_bytes()
     refused = runner.invoke(app, ["examples", "rule.yml"])
     assert (refused.exit_code, refused.stdout) == (5, "")
     assert "prometheus/rules.yml" in refused.stderr

@@ -13,6 +13,7 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions
 from tests.support.served import served
 
 GAME = tuple(Position((text,), "text") for text in ("...", "x..", "xo."))
@@ -39,8 +40,8 @@ def test_a_game_is_printed_at_its_end_or_before_a_move(tmp_path: Path) -> None:
         assert "xo." in show("hex8_2p")
         assert "x.." in show("hex8_2p", "3", "--move", "2")
         assert len(json.loads(show("hex8_2p", "4", "--json"))["positions"]) == 3
-        assert "hex8_2p has 4 games" in show("hex8_2p", "5", code=5)
-        assert "has 2 moves" in show("hex8_2p", "--move", "9", code=2)
+        assert mentions(show("hex8_2p", "5", code=5), "hex8_2p 4")
+        assert mentions(show("hex8_2p", "--move", "9", code=2), 2)
     assert asked[:3] == [("2", 2), ("1", 2), ("1", 1)]
 
 

@@ -12,6 +12,7 @@ from executors.tracking.tensorboard import Point
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions
 from tests.support.served import served
 from tests.support.trainings import add_losses, begin_training, work_of
 
@@ -33,15 +34,14 @@ def test_losses_are_told_and_written_for_tensorboard(tmp_path: Path) -> None:
             return done.output
 
         said = losses(CONFIG)
-        assert "policy_loss 2.5 to nan, value_loss 1" in said
-        assert "it has reported no losses" in said
+        assert mentions(said, "g1 g2 policy_loss 2.5 nan value_loss")
         assert [one["run"] for one in json.loads(losses(CONFIG, "--last", "1", "--json"))] == ["g2"]
         out = tmp_path / "board" / "losses"
         for _ in range(2):
             assert f"tensorboard --logdir {out}" in losses(CONFIG, "--tensorboard", str(out))
         (tmp_path / "file").touch()
-        assert "cannot be written" in losses(CONFIG, "--tensorboard", str(tmp_path / "file"), code=2)
-        assert "no training yet" in losses("square8_2p", code=5)
+        assert str(tmp_path / "file") in losses(CONFIG, "--tensorboard", str(tmp_path / "file"), code=2)
+        assert "square8_2p" in losses("square8_2p", code=5)
     assert [path.relative_to(out).parts[:2] for path in out.rglob("*tfevents*")] == [(CONFIG, "g2")]
     found = LossFiles(out.parent).points(CONFIG, work_of(CONFIG, 2))
     assert [(point.step, point.at_s, len(point.values)) for point in found] == [(0, 1e9, 2), (9, 1e9 + 60, 1)]

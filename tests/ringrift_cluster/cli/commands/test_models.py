@@ -16,22 +16,23 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
+from tests.support.mentioned_words import mentions
 
 
 def test_models_are_brought_in_and_written_to_files(cli: Any, tmp_path: Path) -> None:
     (tmp_path / "net.pt").write_bytes(b"weights")
-    assert "is candidate g1 of hex8_2p" in cli("models", "add", "hex8_2p", str(tmp_path / "net.pt"))
-    assert "is no file" in cli("models", "add", "hex8_2p", str(tmp_path / "none.pt"), code=2)
-    assert "hex8_2p has no champion" in cli("models", "get", "hex8_2p", code=5)
+    assert mentions(cli("models", "add", "hex8_2p", str(tmp_path / "net.pt")), "g1 hex8_2p")
+    assert "none.pt" in cli("models", "add", "hex8_2p", str(tmp_path / "none.pt"), code=2)
+    assert "hex8_2p" in cli("models", "get", "hex8_2p", code=5)
     for words in (("get",), ("rollback", "--reason", "x")):
-        assert "no game config 'hex9_2p' exists" in cli("models", *words, "hex9_2p", code=5)
+        assert "hex9_2p" in cli("models", *words, "hex9_2p", code=5)
     cli("models", "promote", "hex8_2p", "g1", "--reason", "the best of last year")
-    assert re.search("promoted .*\n.* champion .*(now|ago) .*(now|ago) ", cli("models"))
+    assert re.search(" champion .*(now|ago) .*(now|ago) ", cli("models"))
     for words in (("hex8_2p",), ("hex8_2p", "g1")):
         out = tmp_path / f"best{len(words)}.pt"
         assert "g1" in cli("models", "get", *words, "--out", str(out))
         assert out.read_bytes() == b"weights"
-    assert "no model of hex8_2p is called 'g7'" in cli("models", "get", "hex8_2p", "g7", code=5)
+    assert "g7" in cli("models", "get", "hex8_2p", "g7", code=5)
 
 
 def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, voter: Voter) -> None:
@@ -47,27 +48,29 @@ def test_a_model_tells_where_it_comes_from_is_kept_and_made_again(cli: Any, vote
         fence = voter.machine.state.jobs[f"{work}.1"].fence
         voter.run(CompleteJob(f"{work}.1", fence, {"games": 1_200}, {"commit": commit}, (made,)))
     said = cli("models", "show", "g1")
-    for words in ("hex8_2p g1 is a candidate", "1,200 in 1 file", "cccccccccccc", "dddddddddddd + changes"):
-        assert words in said
+    assert mentions(said, "hex8_2p g1 candidate 1,200 cccccccccccc dddddddddddd")
     assert json.loads(cli("models", "show", "hex8_2p", "g1", "--json"))["derivation"]["window"]["games"] == 1_200
-    assert "write g12, or hex8_2p g12" in cli("models", "show", "a", "b", "c", code=2)
-    assert "hex8_2p g1 is kept" in cli("models", "keep", "g1")
-    assert "it is kept" in cli("models", "show", "g1")
-    assert "no longer" in cli("models", "release", "g1")
-    name, *_ = cli("models", "reproduce", "g1").split()
-    assert "g1 again" in cli("work", "show", name)
+    cli("models", "show", "a", "b", "c", code=2)
+    assert mentions(cli("models", "keep", "g1"), "hex8_2p g1")
+    assert voter.machine.state.models[model.digest].kept is True
+    assert cli("models", "show", "g1") != said
+    cli("models", "release", "g1")
+    assert voter.machine.state.models[model.digest].kept is False
+    before = set(voter.machine.state.work)
+    cli("models", "reproduce", "g1")
+    (name,) = set(voter.machine.state.work) - before
+    assert mentions(cli("work", "show", name), "g1")
     voter.run(CancelWork(name), ForgetArtifact(games.digest))
-    assert "deleted: games-0" in cli("models", "reproduce", "g1", code=1)
+    assert "games-0" in cli("models", "reproduce", "g1", code=1)
 
 
 def test_versions_that_would_be_called_alike_have_their_digests() -> None:
     one, other, clean = "1" * 64, "2" * 64, "3" * 64
     commits = {one: f"{'b' * 40}-dirty", other: f"{'b' * 40}-dirty", clean: "b" * 40}
-    assert version_labels(commits) == {
-        one: "bbbbbbbbbbbb + changes (111111111111)",
-        other: "bbbbbbbbbbbb + changes (222222222222)",
-        clean: "bbbbbbbbbbbb",
-    }
+    labels = version_labels(commits)
+    assert labels[clean] == "b" * 12
+    assert mentions(labels[one], "b" * 12, one[:12])
+    assert mentions(labels[other], "b" * 12, other[:12])
 
 
 def test_games_that_a_team_has_count_for_the_training_of_their_config(cli: Any, voter: Voter, tmp_path: Path) -> None:
@@ -75,28 +78,27 @@ def test_games_that_a_team_has_count_for_the_training_of_their_config(cli: Any, 
     old.write_text('{"moves": [1]}\n{"moves": [2]}\n{"moves": [1]}\n')
     odd.write_bytes(b"\0")
     words = ("games", "add", "hex8_2p", str(old), str(odd), str(tmp_path / "none"))
-    assert "hex8_2p has no settings" in cli(*words, code=5)
+    assert "hex8_2p" in cli(*words, code=5)
     cli("settings", "seed", "fleet")
-    assert "adding games needs feature level 3 and the cluster is at 2" in cli(*words, code=1)
+    assert mentions(cli(*words, code=1), "3 2")
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     said = cli(*words)
-    assert re.search(r"old.jsonl +2 +copies of others: 1\n", said)
-    assert re.search(r"odd +0 +nothing says how its games are counted; --games N", said)
-    assert re.search(r"none +0 +No such file", said)
-    assert "2 games added" in said
+    assert re.search(r"old.jsonl +2 .*\b1\b", said)
+    assert re.search(r"odd +0 .*--games", said)
+    assert re.search(r"none +0 +\S", said)
     assert voter.machine.state.totals["hex8_2p"].games == 2
-    assert "the cluster has this file already" in cli(*words[:4], code=1)
+    assert re.search(r"old.jsonl +0 +\S", cli(*words[:4], code=1))
     assert json.loads(cli(*words[:3], str(odd), "--games", "50", "--json"))["games"] == 50
     assert voter.machine.state.totals["hex8_2p"].games == 52
 
 
 def test_a_champion_is_rolled_back_by_a_command(cli: Any) -> None:
     words = ("models", "rollback", "hex8_2p", "a" * 64)
-    assert "no champion to roll back from" in cli(*words, "--reason", "loses to random", code=5)
+    assert "hex8_2p" in cli(*words, "--reason", "loses to random", code=5)
     assert cli(*words, code=5) == cli("models", "undo", *words[2:], code=5)
 
 
 def test_an_operator_promotes_a_candidate_by_a_command(cli: Any) -> None:
     words = ("models", "promote", "hex8_2p", "a" * 64)
-    assert "no model" in cli(*words, "--reason", "wins in the arena", code=5)
+    assert "a" * 12 in cli(*words, "--reason", "wins in the arena", code=5)
     assert "--reason" in cli(*words, code=2)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -16,13 +17,15 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.main import PACKAGES, foreign_package
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.cluster import eventually
+from tests.support.mentioned_words import mentions
+from tests.support.preloaded import Preloaded
 
 
 def test_settings_that_contradict_each_other_end_serve_with_a_sentence(tmp_path: Path) -> None:
     words = ["serve", "--cluster", "a=127.0.0.1:1", "--role", "voter", "--node-id", "b", "--port", "2"]
     result = runner.invoke(app, [*words, "--data-dir", str(tmp_path)])
     assert result.exit_code == 2
-    assert result.output.startswith("ringrift-node: --role voter, but node b is not in --cluster a")
+    assert mentions(result.output, "--role voter b --cluster")
     assert result.output.count("\n") == 1
 
 
@@ -47,18 +50,20 @@ def test_serve_runs_a_node_until_it_is_told_to_leave_and_refuses_what_is_taken(t
         port, raft = first.getsockname()[1], second.getsockname()[1]
     words = [sys.executable, "-m", "ringrift_cluster", "serve", "--cpu-slots", "0"]
     cluster = ["--cluster", f"a=127.0.0.1:{port}/{raft}", "--node-id", "a", "--data-dir", str(tmp_path / "a")]
-    home = Path(__file__).parents[4]
-    log = (tmp_path / "log").open("wb")
-    node = subprocess.Popen([*words, *cluster], stdout=log, stderr=log, cwd=home)
+
+    def start(name: str, *options: str) -> Preloaded:
+        (tmp_path / name).touch()
+        return Preloaded([*words, *options], tmp_path / name, os.environ)
+
+    node = start("log", *cluster)
     try:
         status = _answer(port, node)
         assert (status["node_id"], status["role"]) == ("a", "leader")
-        again = subprocess.run([*words, *cluster], capture_output=True, text=True, timeout=60, cwd=home)
-        assert (again.returncode, "in use by another" in again.stderr) == (2, True)
-        other = [*cluster[:-1], str(tmp_path / "b")]
-        taken = subprocess.run([*words, *other], capture_output=True, text=True, timeout=60, cwd=home)
-        assert (taken.returncode, f"port {port}" in taken.stderr) == (2, True)
-        assert taken.stderr.count("\n") == 1
+        assert start("same-directory", *cluster).wait(60) == 2
+        assert mentions((tmp_path / "same-directory").read_text(), tmp_path / "a")
+        assert start("same-port", *cluster[:-1], str(tmp_path / "b")).wait(60) == 2
+        (error,) = (tmp_path / "same-port").read_text().splitlines()
+        assert mentions(error, port)
         live = runner.invoke(app, ["state", "dump", "--json", "--api", f"127.0.0.1:{port}"])
         node.send_signal(signal.SIGTERM)
         assert node.wait(30) == 0
@@ -66,7 +71,6 @@ def test_serve_runs_a_node_until_it_is_told_to_leave_and_refuses_what_is_taken(t
         if node.poll() is None:
             node.kill()
             node.wait(10)
-        log.close()
     index = json.loads(live.stdout)["index"]
     offline = ["state", "dump", "--json", "--data-dir", str(tmp_path / "a"), "--index", str(index)]
     stored = runner.invoke(app, offline)
@@ -75,7 +79,7 @@ def test_serve_runs_a_node_until_it_is_told_to_leave_and_refuses_what_is_taken(t
     assert (verified.exit_code, json.loads(verified.stdout)["damages"]) == (0, [])
 
 
-def _answer(port: int, node: subprocess.Popen[bytes]) -> dict[str, Any]:
+def _answer(port: int, node: Preloaded) -> dict[str, Any]:
     """The node's status once it leads."""
     from ringrift_cluster.client import Client, ClientError
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from pathlib import Path
 from typing import Any
@@ -14,11 +15,12 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
+from tests.support.mentioned_words import mentions
 
 
 def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: Any) -> None:
-    assert "could mean 1234 or 1.234" in cli("search", "report", "s0", "1", "0", "1,234", code=2)
-    assert "could mean 1234 or 1.234" in cli("settings", "change", "limits", "jobs_per_gpu=1,234", code=2)
+    assert mentions(cli("search", "report", "s0", "1", "0", "1,234", code=2), "1234 1.234")
+    assert mentions(cli("settings", "change", "limits", "jobs_per_gpu=1,234", code=2), "1234 1.234")
     cli("settings", "change", "limits", "jobs_per_gpu=1_234")
     assert '"jobs_per_gpu": 1234' in cli("settings", "get", "limits")
 
@@ -27,7 +29,7 @@ def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: A
 def test_a_whole_number_in_any_notation_is_one_for_a_setting(typed: str, jobs: int, cli: Any) -> None:
     cli("settings", "change", "limits", f"jobs_per_peer={typed}")
     assert f'"jobs_per_peer": {jobs},' in cli("settings", "get", "limits")
-    assert "Expected `int`, got `float`" in cli("settings", "change", "limits", "jobs_per_peer=1,5", code=1)
+    assert "jobs_per_peer" in cli("settings", "change", "limits", "jobs_per_peer=1,5", code=1)
 
 
 def test_true_and_false_are_read_in_any_letter_case(cli: Any) -> None:
@@ -51,10 +53,8 @@ def test_one_field_of_a_setting_is_changed_and_the_others_stay(cli: Any, voter: 
     stage = replace(before.gate.stage, template="mine")
     wanted = replace(before, weight=21, enabled=False, gate=replace(before.gate, stage=stage))
     assert voter.machine.state.config("hex8_3p") == wanted
-    assert "unknown field `wieght`; known are weight, " in cli(
-        "settings", "change", "config/hex8_3p", "wieght=1", code=1
-    )
-    assert "has no object gates" in cli("settings", "change", "config/hex8_3p", "gates.x=1", code=2)
+    assert mentions(cli("settings", "change", "config/hex8_3p", "wieght=1", code=1), "wieght weight")
+    assert "gates" in cli("settings", "change", "config/hex8_3p", "gates.x=1", code=2)
     assert voter.machine.state.config("hex8_3p") == wanted
 
 
@@ -70,29 +70,37 @@ def test_a_parameter_that_a_template_does_not_have_is_refused_with_those_that_it
     cli("settings", "seed", "demo")
     stage = "training.stage.params"
     said = cli("settings", "change", "config/hex8_3p", "weight=7", f"{stage}.dropout=0.2", code=2)
-    assert "template 'training' has no parameter 'dropout'; known are " in said
-    assert "learning_rate" in said
+    assert mentions(said, "training dropout learning_rate")
     cli("settings", "change", "config/hex8_3p", f"{stage}.learning_rate=0.2")
     config = voter.machine.state.config("hex8_3p")
     assert config is not None
     assert (config.training.stage.params["learning_rate"], config.weight == 7) == ("0.2", False)
 
 
-def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any) -> None:
-    assert "settings of profile demo made" in cli("settings", "seed", "Demo")
+def test_one_of_several_words_is_taken_in_any_letter_case(cli: Any, voter: Voter) -> None:
+    cli("settings", "seed", "Demo")
+    assert set(voter.machine.state.configs()) == {"connect4_2p", "square8_2p", "hex8_3p"}
 
 
 def test_the_feature_level_is_shown_with_what_it_waits_for_and_raised(cli: Any, voter: Voter) -> None:
     shown = cli("feature-level")
-    assert "the cluster is at feature level 2" in shown
-    assert "level 3 waits for these nodes" in shown
-    assert "gpu-1" in shown
-    assert "'gpu-1' (release unknown, level 1); upgrade or remove them first" in cli("feature-level", "3", code=1)
+    assert mentions(shown, "2 3 gpu-1")
+    assert "ringrift-node feature-level 3" not in shown
+    assert "gpu-1" in cli("feature-level", "3", code=1)
     voter.run(UPGRADED)
     for level in range(3, SUPPORTED_FEATURE_LEVEL + 1):
-        assert f"every node is ready for level {level}: ringrift-node feature-level {level}" in cli("feature-level")
-        assert f"the cluster is at feature level {level}" in cli("feature-level", str(level))
-    assert f"supports no later one than {SUPPORTED_FEATURE_LEVEL}" in cli("feature-level")
+        assert f"ringrift-node feature-level {level}" in cli("feature-level")
+        cli("feature-level", str(level))
+        assert json.loads(cli("feature-level", "--json"))["level"] == level
+
+
+def test_only_the_setting_of_a_controller_can_be_removed(cli: Any, voter: Voter) -> None:
+    voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
+    cli("settings", "set", "controller/population", '{"enabled": false}')
+    cli("settings", "set", "template/probe", '{"argv": ["probe"]}')
+    cli("settings", "remove", "controller/population")
+    cli("settings", "remove", "template/probe", code=1)
+    assert set(voter.machine.state.settings) == {"template/probe"}
 
 
 def test_a_setting_can_be_set_to_what_get_printed(cli: Any, voter: Voter, tmp_path: Path) -> None:

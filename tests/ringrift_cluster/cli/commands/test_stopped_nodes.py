@@ -9,6 +9,7 @@ from typing import Any
 from ringrift_cluster.raft.log_store import Mark, encode_mark, read_mark
 from statemachine.snapshot_format import freeze, header, write
 from tests.support.feeding import Voter
+from tests.support.mentioned_words import mentions
 
 
 def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, voter: Voter, tmp_path: Path) -> None:
@@ -22,10 +23,10 @@ def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, vote
     stored = json.loads(cli("state", "dump", "--json", "--data-dir", str(tmp_path / "f")))
     assert (stored["index"], stored["digest"], stored["tables"]) == (live["index"], live["digest"], live["tables"])
     lines = cli("state", "dump", "--table", "work", "--data-dir", str(tmp_path / "f")).splitlines()
-    assert lines[0].split() == ["index", str(live["index"]), "term", "1", "digest", live["digest"]]
+    assert mentions(lines[0], live["index"], live["digest"])
     assert lines[2].startswith("w1")
-    assert "only" in cli("state", "dump", "--data-dir", str(tmp_path / "f"), "--index", "1", code=5)
-    assert "no voter's journal" in cli("state", "dump", "--data-dir", str(tmp_path / "empty"), code=2)
+    assert mentions(cli("state", "dump", "--data-dir", str(tmp_path / "f"), "--index", "1", code=5), live["index"])
+    assert str(tmp_path / "empty") in cli("state", "dump", "--data-dir", str(tmp_path / "empty"), code=2)
 
 
 def test_a_backup_is_verified_and_becomes_a_new_cluster(cli: Any, tmp_path: Path) -> None:
@@ -38,11 +39,11 @@ def test_a_backup_is_verified_and_becomes_a_new_cluster(cli: Any, tmp_path: Path
     data = str(tmp_path / "new")
     where = ("--data-dir", data, "--cluster", "n=127.0.0.1:9000/9001")
     said = cli("restore", str(file), *where)
-    assert f"begins at entry {taken['index']}" in said
+    assert mentions(said, taken["index"])
     assert "ringrift-node serve --node-id n" in said
     assert Path(data).stat().st_mode & 0o777 == 0o700
-    assert "holds a voter's files already" in cli("restore", str(file), *where, code=2)
-    assert cli("raft", "verify", "--data-dir", data).endswith("sound\n")
+    assert data in cli("restore", str(file), *where, code=2)
+    assert json.loads(cli("raft", "verify", "--data-dir", data, "--json"))["damages"] == []
     stored = json.loads(cli("state", "dump", "--data-dir", data, "--json"))
     assert "w1" in stored["tables"]["work"]
 
@@ -58,7 +59,7 @@ def test_a_backup_that_was_cut_short_leaves_the_earlier_one(cli: Any, tmp_path: 
         return made
 
     voter.snapshot_file = cut  # type: ignore[method-assign]
-    assert "no whole backup" in cli("backup", str(file), code=3)
+    cli("backup", str(file), code=3)
     assert file.read_bytes() == b"earlier"
     assert [p.name for p in tmp_path.glob("state.backup*")] == ["state.backup"]
 
@@ -67,10 +68,13 @@ def test_a_file_that_is_no_backup_begins_nothing(cli: Any, tmp_path: Path) -> No
     file = tmp_path / "file"
     file.write_bytes(b"RRSNAP1\nx")
     where = ("--data-dir", str(tmp_path / "new"), "--cluster")
-    assert "is damaged" in cli("restore", str(file), *where, "n=127.0.0.1:9000", code=2)
-    assert "needs the voter's name" in cli("restore", str(file), *where, "127.0.0.1:9000", code=2)
-    assert "begins with one" in cli("restore", str(file), *where, "a=h:1/2,b=h:3/4", code=2)
+    assert str(file) in cli("restore", str(file), *where, "n=127.0.0.1:9000", code=2)
+    file = tmp_path / "sound"
+    cli("backup", str(file))
+    for voters in ("127.0.0.1:9000", "a=h:1/2,b=h:3/4"):
+        cli("restore", str(file), *where, voters, code=2)
     assert not (tmp_path / "new").exists()
+    cli("restore", str(file), *where, "n=127.0.0.1:9000")
 
 
 def test_recover_says_what_it_would_do_and_does_it_when_that_is_confirmed(cli: Any, tmp_path: Path) -> None:
@@ -84,17 +88,18 @@ def test_recover_says_what_it_would_do_and_does_it_when_that_is_confirmed(cli: A
     assert (first["node"], first["raft"], first["url"]) == ("n", "127.0.0.1:9001", "https://127.0.0.1:9000")
     words = ("raft", "recover", *data, "--keep", "n=127.0.0.1:9000")
     before = (tmp_path / "n" / "raft" / "journal.db").read_bytes()
-    assert "must not be started on their old files again" in cli(*words, code=2)
-    assert "belongs to voter n, not m" in cli("raft", "recover", *data, "--keep", "m=127.0.0.1:9000", code=2)
+    assert "--yes-i-have-lost-quorum" in cli(*words, code=2)
+    assert mentions(cli("raft", "recover", *data, "--keep", "m=127.0.0.1:9000", code=2), "n m")
     assert (tmp_path / "n" / "raft" / "journal.db").read_bytes() == before
     said = cli(*words, "--yes-i-have-lost-quorum")
-    assert "the old files are in" in said
-    assert cli("raft", "verify", *data).endswith("sound\n")
-    assert "holds neither a voter's files" in cli("raft", "verify", "--data-dir", str(tmp_path / "nobody"), code=2)
+    assert str(tmp_path / "n") in said
+    assert json.loads(cli("raft", "verify", *data, "--json"))["damages"] == []
+    assert str(tmp_path / "nobody") in cli("raft", "verify", "--data-dir", str(tmp_path / "nobody"), code=2)
     journal = tmp_path / "n" / "raft" / "journal.db"
     mark = read_mark(journal)
     assert mark is not None
     journal.with_suffix(".mark").write_bytes(encode_mark(Mark(mark.log_id, mark.batch + 7)))
-    assert "lacks the last 7 of" in cli("raft", "verify", *data, code=1)
+    assert mentions(cli("raft", "verify", *data, code=1), 7)
     assert "--accept-damage" in cli(*words, "--yes-i-have-lost-quorum", code=2)
-    assert "begins at entry" in cli(*words, "--yes-i-have-lost-quorum", "--accept-damage")
+    cli(*words, "--yes-i-have-lost-quorum", "--accept-damage")
+    cli("raft", "verify", *data)

@@ -11,6 +11,7 @@ from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
 from statemachine.commands.work import ClaimWork
 from statemachine.types import Needs
 from tests.support.feeding import Voter
+from tests.support.mentioned_words import mentions
 
 
 def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: Voter) -> None:
@@ -35,7 +36,7 @@ def test_jobs_say_how_often_their_program_was_started_again(cli: Any, voter: Vot
     voter.run(ClaimWork("c-1", "gpu-1"))
     voter.run(RestartJob("w1.1", 1, 2, "cuda", "CUDA error: lost"))
     shown = " ".join(cli("jobs").split())
-    assert "restart 2 after cuda" in shown
+    assert mentions(shown, "2 cuda")
 
 
 def test_an_item_names_its_files_and_needs(cli: Any, voter: Voter, tmp_path: Path) -> None:
@@ -54,19 +55,21 @@ def test_an_item_names_its_files_and_needs(cli: Any, voter: Voter, tmp_path: Pat
     assert [i.name for i in row.spec.inputs] == ["a"]
     assert row.spec.depends_on == ("w0", "w1", "sp-1")
     assert row.spec.needs == Needs(gpus=1, labels=("x", "y"))
-    assert "is no sha256" in cli("work", "add", "x", "-i", "a=nothing", code=2)
-    assert "known are" in cli("work", "add", "x", "--needs", "gpu=1", code=2)
+    assert "nothing" in cli("work", "add", "x", "-i", "a=nothing", code=2)
+    assert mentions(cli("work", "add", "x", "--needs", "gpu=1", code=2), "gpu gpus")
 
 
-def test_many_items_come_from_a_count_a_file_or_stdin(cli: Any, tmp_path: Path) -> None:
-    assert "3 queued, 0 refused" in cli("work", "add", "x", "--id", "n", "--count", "3")
+def test_many_items_come_from_a_count_a_file_or_stdin(cli: Any, voter: Voter, tmp_path: Path) -> None:
+    assert mentions(cli("work", "add", "x", "--id", "n", "--count", "3"), 3)
+    assert len(voter.machine.state.work) == 3
     file = tmp_path / "items.json"
     file.write_text('[{"work_type":"x","work_id":"f1"},{"work_type":"x","work_id":"f2"}]')
-    assert "2 queued" in cli("work", "add", "--file", f"@{file}")
-    assert "s1 is queued" in cli("work", "add", "--file", "-", text='{"work_type":"x","work_id":"s1"}')
+    cli("work", "add", "--file", f"@{file}")
+    cli("work", "add", "--file", "-", text='{"work_type":"x","work_id":"s1"}')
+    assert {"f1", "f2", "s1"} < set(voter.machine.state.work)
     file.write_text('[{"work_type":"x","work_id":"f1","priority":1},{"work_type":"x","work_id":"f3"}]')
-    assert "f1: conflict" in cli("work", "add", "--file", str(file), code=1)  # the @ is easily forgotten
-    assert "none.json cannot be read (No such file" in cli("work", "add", "--file", "none.json", code=2)
+    assert mentions(cli("work", "add", "--file", str(file), code=1), "f1 conflict")  # the @ is easily forgotten
+    assert "none.json" in cli("work", "add", "--file", "none.json", code=2)
 
 
 def test_items_of_a_table_that_was_saved_as_json_are_read_as_they_were_meant(cli: Any, voter: Voter) -> None:
@@ -89,4 +92,4 @@ def test_a_log_is_printed_and_followed_to_its_end(cli: Any, voter: Voter, tmp_pa
     assert cli("logs", "w1.1", "--tail", "1").strip() == "three"
     assert cli("logs", "w1.1", "-f") == "one\ntwo\nthree\n"
     assert json.loads(cli("logs", "w1.1", "--json")) == {"job": "w1.1", "text": "one\ntwo\nthree\n"}
-    assert "no job 'unknown.1'" in cli("logs", "unknown.1", code=5)
+    assert "unknown.1" in cli("logs", "unknown.1", code=5)

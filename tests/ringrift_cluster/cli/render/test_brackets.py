@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 
 import pytest
@@ -29,8 +30,8 @@ def test_a_bracket_is_a_tree_whose_winners_stand_behind_their_matches() -> None:
 def test_what_is_not_played_yet_is_shown_as_open() -> None:
     reading = read(plan(Format.SINGLE_ELIMINATION, 4, Forfeit("1.1", "p003", "gone")), {})
     text = drawn([match_view(one) for one in reading.meetings])
-    assert "├ p000 by forfeit ─┐" in text
-    assert "├ open 0-0" in text
+    assert re.search(r"├ p000 \D+ ─┐", text), "a forfeit has no score"
+    assert re.search(r"├ \D+ 0-0", text)
     assert "├ ?" in text
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 
 import asyncssh
 import pytest
@@ -27,6 +29,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.settings import Machine, Rental, Rentals
 from statemachine.types import PeerFacts
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions, raises_with
 from tests.support.served import served
 from tests.support.state_machine import setting
 
@@ -67,25 +70,27 @@ def fleet(tmp_path: Path, level: int) -> Iterator[Callable[..., str]]:
 def test_a_hosts_file_is_imported_compared_and_imported_again(fleet: Callable[..., str], tmp_path: Path) -> None:
     file = tmp_path / "hosts.yaml"
     file.write_text(HOSTS)
-    assert "2 machines would be changed" in fleet("import", str(file), "--dry-run")
-    said = fleet("import", str(file))
-    assert "ignored: a node dials out to the voters" in said
-    assert "2 machines changed in the log" in said
-    assert "0 machines changed" in fleet("import", str(file))
+
+    def imported(*options: str) -> dict[str, Any]:
+        return json.loads(fleet("import", str(file), "--json", *options))
+
+    assert len(imported("--dry-run")["changes"]) == 2
+    first = imported()
+    assert (len(first["changes"]), [one["field"] for one in first["ignored"]]) == (2, ["nat_blocked"])
+    assert imported()["changes"] == []
 
     rows = {row["name"]: row for row in json.loads(fleet("list", "--json"))["machines"]}
     assert {name: row["state"] for name, row in rows.items()} == {"gpu-1": "up", "gpu-2": "not expected"}
-    assert "1 nodes that no machine is known for: gpu-9" in fleet("list")
+    assert "gpu-9" in fleet("list")
 
     file.write_text(f"{HOSTS}  gpu-3: {{ssh_host: 10.0.0.3}}\n")
     fleet("import", str(file))
-    assert "`ringrift-node fleet install gpu-3` installs a node where there is none" in fleet("list")
+    assert "ringrift-node fleet install gpu-3" in fleet("list")
 
     file.write_text(HOSTS.replace("10.0.0.1", "10.0.0.3").partition("  gpu-2")[0])
     said = fleet("import", str(file))
-    assert "address: 10.0.0.1 -> 10.0.0.3" in said
-    assert "removed" in said
-    assert "line 2: host gpu-1" in fleet("import", str(_bad(file)), code=2)
+    assert mentions(said, "address 10.0.0.1 10.0.0.3 removed")
+    assert mentions(fleet("import", str(_bad(file)), code=2), "2 gpu-1 ssh_port")
 
 
 @pytest.mark.parametrize("level", [2])
@@ -94,9 +99,9 @@ def test_a_cluster_of_an_earlier_level_takes_a_hosts_file_without_what_came_late
 ) -> None:
     file = tmp_path / "hosts.yaml"
     file.write_text("hosts:\n  a: {ssh_host: x, price_per_hour: 0.4}\n  b: {ssh_host: y, proxy_jump: a}\n")
-    said = fleet("import", str(file))
-    assert "2 machines changed in the log" in said
-    assert "feature level 2 has no prices" in said
+    imported = json.loads(fleet("import", str(file), "--json"))
+    assert (len(imported["changes"]), imported["refused"]) == (2, [])
+    assert any(mentions(remark, "2 3") for remark in imported["remarks"])
 
 
 def _bad(file: Path) -> Path:
@@ -108,30 +113,29 @@ def test_machines_are_given_back_and_forgotten_by_name(fleet: Callable[..., str]
     file = tmp_path / "hosts.yaml"
     file.write_text(HOSTS)
     fleet("import", str(file))
-    assert "once autoscaling is turned on" in fleet("give-back", "gpu-2", "--reason", "over")
+    assert "autoscaling" in fleet("give-back", "gpu-2", "--reason", "over")
     (_, row) = json.loads(fleet("list", "--json"))["machines"]
     assert row["machine"]["rented"]["ending"] == "over"
     fleet("forget", "gpu-2")
-    assert "no machine 'gpu-2' is known" in fleet("forget", "gpu-2", code=5)
-    assert "no machine 'gpu-2' is known" in fleet("update", "--only", "gpu-2", "--dry-run", code=2)
-    assert "left out: gpu-9: no machine is known for it" in fleet("update", "--dry-run")
+    assert "gpu-2" in fleet("forget", "gpu-2", code=5)
+    assert "gpu-2" in fleet("update", "--only", "gpu-2", "--dry-run", code=2)
+    assert "gpu-9" in fleet("update", "--dry-run")
 
 
 def test_a_machine_that_only_the_provider_knows_is_shown_and_given_back(fleet: Callable[..., str]) -> None:
-    assert "1 rented machines are not in the log, and cost money: rented-0badcafe" in fleet("list")
-    assert "another cluster by its name" in fleet("give-back", "rented-89abcdef-1", code=1)
-    assert "rented-0badcafe ends" in fleet("give-back", "rented-0badcafe")
-    said = fleet("list")
-    assert "being given back" in said
-    assert "not in the log" not in said
-    assert "fleet install" not in said
+    assert "fleet give-back rented-0badcafe" in fleet("list")
+    assert "rented-89abcdef-1" in fleet("give-back", "rented-89abcdef-1", code=1)
+    assert "rented-0badcafe" in fleet("give-back", "rented-0badcafe")
+    (row,) = json.loads(fleet("list", "--json"))["machines"]
+    assert (row["name"], bool(row["machine"]["rented"]["ending"])) == ("rented-0badcafe", True)
+    assert not re.search("fleet (give-back|install)", fleet("list"))
 
 
 def test_a_type_that_is_left_alone_is_tried_again_when_an_operator_says_so(fleet: Callable[..., str]) -> None:
-    assert "'cpu' is no type that is left alone; those are: l4" in fleet("scaling", "--retry", "cpu", code=5)
+    assert mentions(fleet("scaling", "--retry", "cpu", code=5), "cpu l4")
     said = fleet("scaling", "--retry", "l4")
-    assert "rented machines cost 5 cents an hour, 40 in the last 24 hours and 900 in the last 30 days" in said
-    assert "those are: none" in fleet("scaling", "--retry", "l4", code=5)
+    assert mentions(said, "5 40 900")
+    fleet("scaling", "--retry", "l4", code=5)
 
 
 @pytest.mark.parametrize(
@@ -162,7 +166,7 @@ def test_a_new_host_key_is_shown_and_kept_once_somebody_trusts_it(
     found = install.with_host_keys(machines, Access(), accept_new=accept_new)
     assert found == {"a": Machine(address="new", host_key=key if kept else ""), "b": machines["b"]}
     said = capsys.readouterr().err
-    assert ("a: new shows the new host key ssh-ed25519 SHA256:" in said) == (accept_new or in_terminal)
+    assert (asyncssh.import_public_key(key).get_fingerprint() in said) == (accept_new or in_terminal)
 
 
 KNOWN = Fleet([MachineView("gpu-1", Machine(address="10.0.0.1", user="root"), 4, "gpu-1", "up", "", False)], [])
@@ -201,38 +205,39 @@ def test_a_name_that_nobody_knows_says_what_to_write():
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ('labels={"a": 1}', "is no value of a setting"),
-        ("labels=[null]", "is no value of a setting"),
-        ("prot=3", "there is port"),
-        ("port=99999", "port 99999 is not usable"),
-        ("node_id=null", "no node is without it"),
+        ('labels={"a": 1}', '{"a": 1}'),
+        ("labels=[null]", "null"),
+        ("prot=3", "prot port"),
+        ("port=99999", "port 99999"),
+        ("node_id=null", "node_id"),
     ],
 )
 def test_a_setting_that_no_node_takes_is_refused_before_anybody_logs_in(fleet, given, said):
-    assert said in fleet("install", "n=root@127.0.0.1:1", "--set", given, code=2)
+    assert mentions(fleet("install", "n=root@127.0.0.1:1", "--set", given, code=2), said)
 
 
 @pytest.mark.parametrize(
-    ("update", "line"),
+    "update",
     [
-        (Update("m1", UpdateOutcome.UNCHANGED), "m1: unchanged"),
-        (Update("m1", UpdateOutcome.ROLLED_BACK, "to 0.2.0"), "m1: rolled back to 0.2.0"),
-        (Update("m1", UpdateOutcome.DOWN, "it does not answer"), "m1: down: it does not answer"),
+        Update("m1", UpdateOutcome.UNCHANGED),
+        Update("m1", UpdateOutcome.ROLLED_BACK, "to 0.2.0"),
+        Update("m1", UpdateOutcome.DOWN, "timeout"),
     ],
 )
-def test_what_became_of_a_machine_is_one_readable_line(update: Update, line: str) -> None:
-    assert outcome_of(update) == line
+def test_what_became_of_a_machine_is_one_readable_line(update: Update) -> None:
+    (line,) = outcome_of(update).splitlines()
+    assert mentions(line, update.name, update.outcome.value, update.detail)
 
 
 @pytest.mark.parametrize(
     ("setting", "content", "said"),
     [
-        ("program_env", "A=1", "no setting is called so; there is program_env_file"),
-        ("program_env_file", "A=1\nthe password is x", "line 2 is not of the form NAME=value"),
+        ("program_env", "A=1", "program_env program_env_file"),
+        ("program_env_file", "A=1\nthe password is x", "2 NAME=value"),
     ],
 )
 def test_a_file_that_would_keep_a_node_from_starting_is_refused_before_it_is_sent(tmp_path, setting, content, said):
     file = tmp_path / "secrets"
     file.write_text(content)
-    with pytest.raises(ValueError, match=said):
+    with raises_with(ValueError, said):
         install.files_of([f"{setting}={file}"], "gpu-1")

@@ -17,6 +17,7 @@ from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliCall
 from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
+from tests.support.mentioned_words import mentions
 
 OWN = "https://10.0.0.1:8770,https://10.0.0.2:8770"
 
@@ -68,16 +69,13 @@ def test_what_needs_a_hand_is_said_below_a_new_cluster(monkeypatch: pytest.Monke
     for name in OF_COMMANDS:
         monkeypatch.delenv(name, raising=False)
     made = Created("https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install gpu-1=ADDRESS", [], [])
-    assert [line for line in created_lines(made) if "ringrift-node" in line] == [f"Next:   {made.next}"]
+    (line,) = [line for line in created_lines(made) if "ringrift-node" in line]
+    assert made.next in line
     monkeypatch.setenv("RINGRIFT_API", "elsewhere:1")
     said = "\n".join(created_lines(msgspec.structs.replace(made, missing=["b"], down=["c"])))
-    for sentence in (
-        "The cluster runs without b.",
-        "b: mend what is said above, and run this command again",
-        "c is down: `ringrift-node fleet update --restart --only c` starts it",
-        "this shell's commands ask another cluster; for this one: unset RINGRIFT_API",
-    ):
-        assert sentence in said
+    assert mentions(said, "b")
+    assert "ringrift-node fleet update --restart --only c" in said
+    assert "unset RINGRIFT_API" in said
 
 
 def test_certificates_are_those_of_the_own_cluster_where_there_are_no_others(
@@ -90,7 +88,7 @@ def test_certificates_are_those_of_the_own_cluster_where_there_are_no_others(
         return CliRunner().invoke(app, ["certs", *words], env={"RINGRIFT_HOME": str(own.folder)}).output
 
     certs("init", "--dir", str(own.certs))
-    assert "holds no certificates" in certs("show")
+    assert str(own.ca) not in certs("show")
     own.api.write_text(OWN)
     assert str(own.ca) in certs("show")
     assert str(own.certs / "d.crt") in certs("issue", "d", "--voter")

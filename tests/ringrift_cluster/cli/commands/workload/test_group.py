@@ -1,13 +1,17 @@
 from __future__ import annotations
 
 import json
+import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
+from executors.agent.interactive import trial
 from ringrift_cluster.cli.app import app
+from tests.support.mentioned_words import mentions
 
 runner = CliRunner()
 PLAYS = "import sys; open('out/a.jsonl', 'w').write('game\\n' * int(sys.argv[1])); print('ready', flush=True)"
@@ -29,19 +33,23 @@ def tried(*words: str, code: int = 0) -> str:
 
 def test_a_trial_says_what_would_count_and_be_published(tmp_path: Path) -> None:
     said = tried(template(tmp_path), "-p", "games=3", "--folder", str(tmp_path / "work"))
-    assert "verdict      completed" in said
-    assert "counts       games=3" in said
-    assert "a.jsonl" in said
+    assert mentions(said, "completed games=3 a.jsonl")
 
 
 def test_a_trial_that_would_fail_exits_with_1_and_says_why(tmp_path: Path) -> None:
     said = tried(template(tmp_path), "-p", "games=0", "--folder", str(tmp_path / "work"), code=1)
-    assert "verdict      failed (no_output): it left 1 files '*.jsonl' with no games in them" in said
+    assert mentions(said, "failed no_output *.jsonl")
 
 
-def test_a_trial_can_be_stopped_as_the_cluster_would(tmp_path: Path) -> None:
+def test_a_trial_can_be_stopped_as_the_cluster_would(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def monotonic() -> float:
+        """Pass the limit only after the program has written its games."""
+        has_played = any(path.stat().st_size for path in tmp_path.glob("work/jobs/*/out/a.jsonl"))
+        return time.monotonic() + 3600 * has_played
+
+    monkeypatch.setattr(trial, "time", SimpleNamespace(**{**vars(time), "monotonic": monotonic}))
     where = template(tmp_path, PLAYS + "; import time; time.sleep(600)")
-    said = tried(where, "-p", "games=2", "--stop-after", "3", "--folder", str(tmp_path / "work"), "--json")
+    said = tried(where, "-p", "games=2", "--stop-after", "3600", "--folder", str(tmp_path / "work"), "--json")
     report = json.loads(next(line for line in said.splitlines() if line.startswith("{")))
     assert (report["verdict"], report["counts"]) == ("stopped", {"games": 2})
 
@@ -60,16 +68,16 @@ def test_a_parameter_is_taken_under_the_name_that_it_had(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("change", "words", "sentence"),
+    ("change", "words", "values"),
     [
-        ({}, (), "asks for {games}, which nothing provides"),
-        ({"summary": "games"}, ("-p", "games=1"), "has no named group"),
-        ({"arg": 1}, ("-p", "games=1"), "unknown field"),
-        ({}, ("-p", "games"), "is not name=value"),
-        ({}, ("-i", "data=/nowhere/at/all"), "is no file"),
+        ({}, (), "{games}"),
+        ({"summary": "games"}, ("-p", "games=1"), "summary"),
+        ({"arg": 1}, ("-p", "games=1"), "arg"),
+        ({}, ("-p", "games"), "games name=value"),
+        ({}, ("-i", "data=/nowhere/at/all"), "/nowhere/at/all"),
     ],
 )
 def test_what_cannot_be_tried_is_refused_in_a_sentence(
-    tmp_path: Path, change: dict[str, Any], words: tuple[str, ...], sentence: str
+    tmp_path: Path, change: dict[str, Any], words: tuple[str, ...], values: str
 ) -> None:
-    assert sentence in tried(template(tmp_path, **change), *words, "--folder", str(tmp_path / "work"), code=2)
+    assert mentions(tried(template(tmp_path, **change), *words, "--folder", str(tmp_path / "work"), code=2), values)

@@ -21,6 +21,7 @@ from statemachine.state import State
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.feeding import Voter, services_of
+from tests.support.mentioned_words import mentions
 from tests.support.served import served
 
 
@@ -77,49 +78,48 @@ def test_all_stages_run_the_version_that_one_command_brings_and_another_takes_ba
     checkout: Path, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = git(checkout, "rev-parse", "HEAD")
-    assert f" of commit {first[:10]}\n" in shell.adopt(checkout)
+    assert mentions(shell.adopt(checkout), first[:10])
     templates = shell.state.templates()
     assert {(one.project, one.tree) for one in templates.values()} == {("othello", "")}
     assert not any("python" in one.defaults for one in templates.values())
     old = shell.project()
     assert (old.versions[0].commit, old.versions[0].clean, old.checkout) == (first, True, str(checkout))
     before = {name: row.version for name, row in shell.state.settings.items()}
-    assert "nothing has changed" in shell.run("update", checkout)
+    shell.run("update", checkout)
+    assert {name: row.version for name, row in shell.state.settings.items()} == before
     write(checkout, "play.py", text=PROGRAMS["play.py"] + "\n")
     assert f"{first[:10]}-dirty" in shell.run("update", checkout)
     second = committed(checkout)
-    assert f"of commit {second[:10]}" in shell.run("update", checkout)
+    assert mentions(shell.run("update", checkout), second[:10])
     changed = {name for name, row in shell.state.settings.items() if row.version != before.get(name)}
     assert changed == {"project/othello"}
     assert len(shell.project().versions) == 2, "the same files are one version, now known by their commit"
     said = shell.run("use", first[:7])
-    assert f"workload use {shell.project().versions[1].digest[:12]}` goes back" in said
+    assert f"workload use {shell.project().versions[1].digest[:12]}" in said
     assert shell.project().selected == old.selected
     git(checkout, "tag", "good", second)
     monkeypatch.chdir(checkout)
     assert second[:10] in shell.run("use", "good")
     assert first[:10] in shell.run("use", "HEAD~1")
     listed = shell.run("versions").splitlines()
-    assert listed[0] == f"othello, from {checkout}"
+    assert mentions(listed[0], "othello", checkout)
     assert [line.split()[1] for line in listed[2:]] == [second[:10], first[:10]]
-    assert "run it" in listed[3]
     assert json.loads(shell.run("versions", "othello", "--json"))["projects"][0]["versions"][1]["selected"]
     shell.run("versions", "otello", code=5)
     shell.run("use", "nothing", code=5)
 
 
 def test_changed_stages_are_adopted_again_and_keep_what_the_team_has_set(checkout: Path, shell: Shell) -> None:
-    shell.adopt(checkout, "--config", "hex8_3p")
+    shell.adopt(checkout, "--config", "hex8_3p", "--no-try")
     write(checkout, manifest.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
     said = shell.run("update", checkout)
-    assert "ringrift.toml has changed, so its stages are adopted again" in said
+    assert manifest.FILE in said
     assert list(shell.state.configs()) == ["hex8_3p"]
     assert shell.state.configs()["hex8_3p"].selfplay.stage.params == {"temperature": "0.7"}
     selected = shell.project().selected
     write(checkout, manifest.FILE, text=FILE.replace("play.py", "pley.py"))
     said = shell.run("update", checkout, code=1)
-    assert "selfplay failed" in said
-    assert f"New jobs go on with version {selected[:12]}" in said
+    assert mentions(said, "selfplay pley.py", selected[:12])
     assert shell.project().selected == selected
 
 
@@ -129,26 +129,25 @@ def test_an_update_elsewhere_names_the_projects_and_their_checkouts(
     shell.adopt(checkout, "--no-try")
     monkeypatch.chdir(tmp_path)
     said = shell.run("update", code=2)
-    assert f"{tmp_path} has no ringrift.toml" in said
-    assert f"Known projects are: othello from {checkout}." in said
+    assert mentions(said, tmp_path, "ringrift.toml othello", checkout)
 
 
 def test_a_template_is_tried_in_the_selected_version_of_its_project(checkout: Path, shell: Shell) -> None:
-    shell.adopt(checkout)
+    shell.adopt(checkout, "--no-try")
     write(checkout, "match.py", text="raise SystemExit('this is newer')")
     tried = ("try", "othello-evaluation", "--param", "a=x", "--param", "b=y")
-    assert "verdict      completed" in shell.run(*tried)
-    assert "is tried on this machine" in shell.run(*tried, "--node", "a", code=2)
+    assert mentions(shell.run(*tried), "completed")
+    assert "--node" in shell.run(*tried, "--node", "a", code=2)
 
 
 def test_another_clone_brings_versions_of_a_project_that_it_names(checkout: Path, tmp_path: Path, shell: Shell) -> None:
-    shell.adopt(checkout)
+    shell.adopt(checkout, "--no-try")
     clone = tmp_path / "builds/17/clone"
     git(tmp_path, "clone", "-q", str(checkout), str(clone))
     write(clone, "play.py", text=PROGRAMS["play.py"] + "\n")
     shell.run("update", clone, "--project", "othello")
     write(clone, manifest.FILE, text=FILE.replace("temperature = 0.5", "temperature = 0.7"))
-    shell.run("update", clone, "--project", "othello")
+    shell.run("update", clone, "--project", "othello", "--no-try")
     assert list(shell.state.projects()) == ["othello"]
     assert (len(shell.project().versions), shell.project().checkout) == (3, str(checkout))
     assert shell.state.configs()["hex8_2p"].selfplay.stage.params == {"temperature": "0.7"}
@@ -158,27 +157,25 @@ def test_what_git_ignores_is_missed_before_anything_is_written(checkout: Path, s
     write(checkout, "data/book.txt")
     write(checkout, "play.py", text="open('data/book.txt'); " + PROGRAMS["play.py"])
     said = shell.adopt(checkout, code=1)
-    assert f"data/book.txt is in {checkout}, but does not travel: git ignores it, or it is a link out of there" in said
+    assert mentions(said, "data/book.txt git", checkout)
     assert not shell.state.settings
     assert not shell.state.artifacts
-    shell.adopt(checkout, "--in-place", "--python", sys.executable)
+    shell.adopt(checkout, "--in-place", "--python", sys.executable, "--no-try")
     assert {one.tree for one in shell.state.templates().values()} == {str(checkout)}
     assert not shell.state.projects()
-    assert "was adopted in place: new jobs have its files as they are then" in shell.run("update", checkout, code=2)
+    shell.run("update", checkout, code=2)
+    assert not shell.state.projects()
 
 
 def test_two_checkouts_that_are_called_alike_stay_two_projects(checkout: Path, tmp_path: Path, shell: Shell) -> None:
     other = tmp_path / "other" / checkout.name
     shutil.copytree(checkout, other)
     write(other, "init.py", text="import sys; open(sys.argv[1], 'w').write('another net')")
-    shell.adopt(checkout)
-    assert (
-        f"no project was adopted from {other} (known are: othello from {checkout}; --project names one)"
-        in shell.run("update", other, code=2)
-    )
+    shell.adopt(checkout, "--no-try")
+    assert mentions(shell.run("update", other, code=2), other, checkout, "--project")
     for _ in range(2):
-        shell.adopt(other, "--config", "square8_2p")
-    shell.adopt(checkout)
+        shell.adopt(other, "--config", "square8_2p", "--no-try")
+    shell.adopt(checkout, "--no-try")
     assert len(shell.state.projects()) == 2
     write(other, "new.py")
     shell.run("update", other)

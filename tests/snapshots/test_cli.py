@@ -1,0 +1,256 @@
+"""The human-readable output and errors of the main commands, and the errors for bad configuration files."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from msgspec.structs import replace
+from syrupy.assertion import SnapshotAssertion
+
+from ringrift_cluster import __version__
+from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.examples import answer
+from ringrift_cluster.cli.app import app
+from ringrift_cluster.cli.commands.fleet.create import Created, created_lines
+from ringrift_cluster.cli.commands.status import status_lines
+from ringrift_cluster.cli.core import context
+from ringrift_cluster.config.members import SettingsError
+from ringrift_cluster.fleet import hosts_file, update_order
+from ringrift_cluster.projects import manifest
+from ringrift_cluster.protocol.status import Status
+from statemachine.commands.cluster import RaiseFeatureLevel
+from statemachine.commands.jobs import FailJob
+from statemachine.commands.peers import JoinPeer
+from statemachine.commands.work import ClaimWork
+from statemachine.types import PeerFacts
+from tests.ringrift_cluster.config import test_settings
+from tests.ringrift_cluster.fleet import test_hosts_file, test_update
+from tests.ringrift_cluster.projects import test_adoption
+from tests.support.feeding import Voter, services_of
+from tests.support.fleet import Fleet
+from tests.support.served import served
+
+#: runs one command per line, and returns the commands with their output and exit codes
+Shell = Callable[[str], str]
+
+
+@pytest.fixture(autouse=True)
+def neutral_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.startswith("RINGRIFT_") and name != "RINGRIFT_HOME"]:
+        monkeypatch.delenv(name)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", "/home/user")
+    monkeypatch.setattr(context, "QUIET_S", float("inf"))
+
+
+@pytest.fixture
+def voter(tmp_path: Path) -> Voter:
+    return Voter("a", tmp_path / "voter")
+
+
+@pytest.fixture
+def shell(voter: Voter, tmp_path: Path) -> Iterator[Shell]:
+    with served(create_app(services_of(voter, {"a": "http://127.0.0.1:1"}))) as url:
+
+        def run(script: str) -> str:
+            transcript = ""
+            for line in map(str.strip, script.strip().splitlines()):
+                result = CliRunner().invoke(
+                    app,
+                    shlex.split(line),
+                    env={"RINGRIFT_API": url},
+                    prog_name="ringrift-node",
+                    terminal_width=80,
+                    catch_exceptions=False,
+                )
+                transcript += f"$ {line}\n{result.output}"
+                transcript += f"[exit code {result.exit_code}]\n" if result.exit_code else ""
+            transcript = re.sub(r"digest [0-9a-f]{16}", "digest DIGEST", transcript).replace(__version__, "VERSION")
+            return transcript.replace(str(tmp_path), "/tmp").replace(url, "http://node")
+
+        yield run
+
+
+@pytest.fixture
+def worker(voter: Voter) -> None:
+    facts = PeerFacts(cpu_slots=4, feature_level=4, release="0.3.9")
+    voter.run(JoinPeer("gpu-1", 1, "boot", "follower", "http://gpu-1:8770", facts), RaiseFeatureLevel(4))
+
+
+@pytest.fixture
+def fleet(voter: Voter) -> Fleet:
+    """Give the voter a simulated fleet that has trained a champion."""
+    simulated = Fleet(peers=4, level=4)
+    while "connect4_2p" not in simulated.state.index.champions:
+        simulated.turn()
+    voter.adopt(simulated.machine)
+    return simulated
+
+
+@pytest.mark.usefixtures("worker")
+def test_work_items_and_nodes(shell: Shell, voter: Voter, snapshot: SnapshotAssertion) -> None:
+    transcript = shell("""
+        status
+        peers
+        pipeline
+        work add --file '{"work_type": "selfplay", "work_id": "w1", "max_attempts": 1}'
+        why w1
+        why gpu-1
+    """)
+    voter.run(ClaimWork("c-1", "gpu-1"))
+    voter.run(FailJob("w1.1", voter.machine.state.jobs["w1.1"].fence, "user", "KeyError: 'board'", 1))
+    transcript += shell("""
+        work show w1
+        work add export --id batch --count 3
+        work list
+        jobs --ended
+        work retry w1
+        work cancel w1
+        drain gpu-1 --monitor
+        retire gpu-1
+        undrain gpu-1
+        pause --reason 'new cables'
+    """)
+    voter.pass_time(360)
+    assert transcript + shell("status --check\nresume") == snapshot
+
+
+@pytest.mark.usefixtures("worker")
+def test_command_errors(shell: Shell, snapshot: SnapshotAssertion) -> None:
+    Path("damaged").write_bytes(b"RRSNAP1\nx")
+    script = """
+        statsu
+        work zzz
+        settings --api x set timing {}
+        token list --token secret
+        drain gpu-7
+        why xyzzy
+        work show w9
+        work add
+        work add x -p games
+        work add x -i a=nothing
+        work add x --needs gpu=1
+        work add --file none.json
+        work list --type selfplay
+        events --kinds WorkFaild
+        events --since monday
+        history --day monday
+        settings seed demo
+        elo hex9_3p
+        settings set timing {
+        settings change limits jobs_per_gpu=1,234
+        settings change config/hex8_3p wieght=1
+        settings change config/hex8_3p training.stage.params.dropout=0.2
+        search start --space rate=0-1
+        search start --space lr=0,1..0,5
+        search show
+        models get hex8_3p
+        models rollback hex8_3p
+        models show a b c
+        branch start hex8_3p x
+        branch start hex8_3p aaaaaaaaaaaaaaaaaaaaaaaaa weight=2 --runs 2
+        branch show hex8_3p
+        restore damaged --data-dir new --cluster n=127.0.0.1:9000
+        restore damaged --data-dir new --cluster 127.0.0.1:9000
+        restore damaged --data-dir new --cluster a=h:1/2,b=h:3/4
+        raft verify --data-dir none
+        certs show --dir none
+        certs issue v1 --dir none
+        workload adopt .
+    """
+    assert shell(script) == snapshot
+
+
+def test_training_and_branches(shell: Shell, fleet: Fleet, snapshot: SnapshotAssertion) -> None:
+    transcript = shell("branch start connect4_2p slow training.stage.params.learning_rate=3e-4 --gpu-hours 40\n" * 2)
+    for _ in range(40):
+        fleet.turn()
+    transcript += shell("""
+        pipeline connect4_2p
+        elo connect4_2p
+        models show connect4_2p champion
+        models keep connect4_2p champion
+        models release connect4_2p champion
+        branch show connect4_2p
+        branch take-over connect4_2p slow --reason stronger
+        branch take-back connect4_2p slow --reason chance
+        branch end connect4_2p slow --reason enough
+        branch start connect4_2p x --version 1a2b
+        branch start connect4_2p wide initial.params.channels=96
+        tournament start connect4_2p heuristic random --id cup
+        tournament cancel cup
+        tournament start connect4_2p heuristic random --id cup
+    """)
+    assert transcript == snapshot
+
+
+@pytest.mark.usefixtures("worker")
+def test_fleet(shell: Shell, snapshot: SnapshotAssertion) -> None:
+    Path("hosts.yaml").write_text(test_hosts_file.FILE)
+    script = """
+        fleet import hosts.yaml --dry-run
+        fleet import hosts.yaml
+        fleet list
+        fleet give-back cpu-1 --reason unused
+        fleet forget gpu-2
+    """
+    assert shell(script) == snapshot
+
+
+def test_machines_left_out_of_an_update(snapshot: SnapshotAssertion) -> None:
+    assert update_order.plan(test_update.FLEET, leader="v1", skip=["f2"]).skipped == snapshot
+
+
+def test_incomplete_new_cluster(snapshot: SnapshotAssertion) -> None:
+    created = Created(
+        "https://a:8770", "/x/browser.crt", "/x/token", "ringrift-node fleet install g=ADDRESS", ["b"], ["c"]
+    )
+    assert "\n".join(created_lines(created)) == snapshot
+
+
+def test_status_without_a_leader(snapshot: SnapshotAssertion) -> None:
+    status = replace(answer(Status, ()), leader_id=None, contact_age_ms=10**9, ready=False)
+    assert "\n".join(line for line in status_lines(status) if isinstance(line, str)) == snapshot
+
+
+def test_bad_node_settings(snapshot: SnapshotAssertion) -> None:
+    messages = []
+    for flags, _ in (*test_settings.CONTRADICTIONS.values(), *test_settings.WRONG_VALUES):
+        with pytest.raises(SettingsError) as caught:
+            test_settings.decide(**flags)
+        messages.append(str(caught.value))
+    assert "\n".join(messages) == snapshot
+
+
+def test_insecure_node_warnings(snapshot: SnapshotAssertion) -> None:
+    configs = [
+        test_settings.decide(cluster=test_settings.REMOTE, bind="10.0.0.9", insecure=True, **flags)
+        for flags in ({}, {"auth_token": "t"}, test_settings.TLS)
+    ]
+    assert "\n".join(config.exposure for config in configs) == snapshot
+
+
+def test_bad_hosts_files(snapshot: SnapshotAssertion) -> None:
+    messages = []
+    for text, _ in test_hosts_file.BAD_FILES:
+        with pytest.raises(hosts_file.BadHosts) as caught:
+            test_hosts_file.read(text)
+        messages.append(str(caught.value))
+    assert "\n".join(messages) == snapshot
+
+
+def test_bad_project_files(tmp_path: Path, snapshot: SnapshotAssertion) -> None:
+    checkout, messages = tmp_path / "othello", []
+    checkout.mkdir()
+    for change, _ in test_adoption.BAD_CHANGES:
+        (checkout / manifest.FILE).write_text(test_adoption.FILE.replace(*change))
+        with pytest.raises(manifest.BadProject) as caught:
+            manifest.game_config(manifest.find(checkout, "python"), "hex8_2p")
+        messages.append(str(caught.value).replace(str(tmp_path), "/tmp"))
+    assert "\n".join(messages) == snapshot
