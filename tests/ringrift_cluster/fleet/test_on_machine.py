@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import fcntl
-import json
 import shutil
 import subprocess
 import tomllib
@@ -153,8 +152,8 @@ def test_settings_are_toml_whatever_they_hold(tmp_path: Path) -> None:
     assert node._settings() == {**given, "node_id": "n", "data_dir": str(node.folder / "data")}
     assert node._write_settings({}, {"port": None})
     assert "port" not in node._settings()
-    for value in ({"a": 1}, [None]):
-        with raises_with(ValueError, json.dumps(value)):
+    for value, invalid_part in (({"a": 1}, '{"a": 1}'), ([None], "null")):
+        with raises_with(ValueError, invalid_part):
             node._write_settings({}, {"labels": value})
     assert node._settings()["labels"] == given["labels"]
 
