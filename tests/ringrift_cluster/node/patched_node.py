@@ -11,13 +11,11 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from executors.agent.agent import Agent
-from ringrift_cluster.node import parts
 from ringrift_cluster.node.leadership import Leadership
 from tests.support import preloaded
 
 
 def hang_on_disk() -> None:
-    parts.AGENT_STOP_S = 0.2
     Agent._close = lambda self: time.sleep(600)
 
 
