@@ -42,6 +42,7 @@ def test_the_client_of_etcd_puts() -> None:
 
 
 @pytest.mark.cluster
+@pytest.mark.long("bench")
 def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
     results = Results()
     with cluster.voters() as one:

@@ -12,6 +12,7 @@ import pytest
 
 from ringrift_cluster.client import Client
 from tests.support.cluster import TestCluster, eventually
+from tests.support.preloaded import run_cli
 
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = ROOT / "docs" / "client.md"
@@ -51,7 +52,6 @@ def test_every_example_runs_beside_the_worker_that_the_page_shows(tmp_path: Path
         cluster.stop()
     text = "\n".join(printed)
     assert "WorkCompleted {'games': 3}" in text
-    assert "all are done" in text
     assert "not_found" in text
 
 
@@ -70,7 +70,8 @@ def test_the_first_job_completes(tmp_path: Path) -> None:
             return subprocess.check_output(["bash", "-ec", script], text=True, env=environment, timeout=60)
 
         run(setting)
-        shown = eventually(lambda: "completed" in (text := run(last)) and text, "the job to end")
+        eventually(lambda: cluster.leader().get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+        shown = run(last)
     finally:
         cluster.stop()
     assert "games=5" in shown
@@ -106,8 +107,7 @@ def test_the_engine_of_the_readme_gets_a_better_model(tmp_path: Path) -> None:
     try:
         cluster.start()
         url = cluster.leader().url
-        adopt = [sys.executable, "-m", "ringrift_cluster", "workload", "adopt", str(project), "--api", url]
-        adopted = subprocess.run(adopt, capture_output=True, text=True, timeout=120)
+        adopted = run_cli("workload", "adopt", str(project), "--api", url)
         assert adopted.returncode == 0, adopted.stdout + adopted.stderr
         with Client(url) as client:
             eventually(

@@ -9,7 +9,6 @@ import pytest
 from msgspec.structs import replace
 
 from ringrift_cluster.config import settings_profiles
-from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.state_machine import setting
 
@@ -35,7 +34,6 @@ def test_better_weights_are_found_on_all_nodes_win_their_test_and_play(tmp_path:
     try:
         cluster.start()
         node = cluster.leader()
-        eventually(lambda: node.get("/admin/feature-level")["level"] == SUPPORTED_FEATURE_LEVEL, "the newest level")
         node.propose(*with_heuristic_selfplay())
         # Its games follow from the names of its items, so it finds the same weights each time.
         game = {"board_type": "square8", "num_players": 2, "search_id": "tune"}

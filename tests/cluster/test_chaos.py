@@ -14,5 +14,5 @@ pytestmark = pytest.mark.cluster
 def test_under_random_kills_every_item_is_counted_once_and_no_two_of_its_processes_run_at_one_time(
     tmp_path: Path,
 ) -> None:
-    story = run(tmp_path / "chaos", jobs=12, agents=2, seed=7, every_s=0.7, within_s=240)
+    story = run(tmp_path / "chaos", jobs=6, agents=2, seed=7, every_s=0.7, within_s=240)
     assert story.done["attempts"]

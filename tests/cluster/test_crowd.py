@@ -97,9 +97,9 @@ def number(node: NodeProcess, name: str) -> float:
 def test_ten_thousand_idle_connections_cost_bounded_memory_and_keep_nobody_out(
     node: NodeProcess, many_files: int
 ) -> None:
-    count = min(int(os.environ["RINGRIFT_TEST_FLOOD"]), many_files - 500)
+    count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", "10000")), many_files - 500)
     if count <= CAP:
-        pytest.skip(f"{count} connections are within the cap of {CAP}; raise the limit of open files")
+        pytest.skip(f"unsupported here: {count} connections are within the cap of {CAP}; raise the limit of open files")
     assert node.process is not None
     process = psutil.Process(node.process.pid)
     before, slowest = process.memory_info().rss, 0.0

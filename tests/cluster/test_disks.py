@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import httpx
 import pytest
 from click.testing import CliRunner
 
+from executors.storage.disk_errors import DiskTrouble
 from ringrift_cluster.cli.app import app
 from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
 from tests.support.disks import fill, make_read_only, small_disk
@@ -25,6 +27,11 @@ def cli(*words: str, code: int = 0) -> str:
     ended = CliRunner().invoke(app, list(words))
     assert ended.exit_code == code, f"{ended.output} {ended.exception}"
     return ended.output
+
+
+def trouble(number: int, path: Path = Path()) -> str:
+    """Return the product's description of a system error."""
+    return str(DiskTrouble(number, path, ""))
 
 
 @pytest.fixture
@@ -71,7 +78,7 @@ def has(node: NodeProcess, *works: str) -> bool:
 def test_a_voter_that_is_started_on_a_full_disk_waits_and_goes_on_by_itself(voter: NodeProcess) -> None:
     fill(voter.folder / "filler")
     voter.start()
-    why_not(voter, "the disk is full")
+    why_not(voter, trouble(errno.ENOSPC))
     (voter.folder / "filler").unlink()
     eventually(lambda: is_ready(voter), "the first start to go on")
     assert add(voter, "kept")
@@ -79,10 +86,10 @@ def test_a_voter_that_is_started_on_a_full_disk_waits_and_goes_on_by_itself(vote
 
     fill(voter.folder / "filler")
     voter.start()
-    why_not(voter, "journal.db cannot be opened: the disk is full")
-    assert "sound" in cli("raft", "verify", "--data-dir", str(voter.folder))
+    assert "journal.db" in why_not(voter, trouble(errno.ENOSPC))
+    cli("raft", "verify", "--data-dir", str(voter.folder))
     assert "kept" in json.loads(cli("state", "dump", "--data-dir", str(voter.folder)))["tables"]["work"]
-    assert "the disk is full" in cli("status", "--api", voter.url, code=3)
+    assert trouble(errno.ENOSPC) in cli("status", "--api", voter.url, code=3)
     (voter.folder / "filler").unlink()
     eventually(lambda: is_ready(voter), "the voter to go on")
     assert has(voter, "kept")
@@ -95,8 +102,8 @@ def test_a_voter_whose_disk_fills_up_while_it_writes_keeps_what_it_acknowledged(
     # A leader below its reserve takes no commands, but a voter writes what its leader sends. Here it is alone.
     assert add(voter, "kept")
     fill(voter.folder / "filler")
-    eventually(lambda: "is full" in voter.log or "below the floor" in voter.log, "the voter to notice")
-    assert "free" in cli("status", "--api", voter.url, code=0 if is_ready(voter) else 3)
+    eventually(lambda: trouble(errno.ENOSPC) in voter.log or "event=disk_full" in voter.log, "the voter to notice")
+    assert str(voter.folder) in CliRunner().invoke(app, ["status", "--api", voter.url]).output
     (voter.folder / "filler").unlink()
     eventually(lambda: is_ready(voter) and add(voter, "later"), "the voter to take commands again")
     assert has(voter, "kept", "later")
@@ -108,9 +115,9 @@ def test_a_voter_on_a_read_only_disk_waits_until_it_can_write(voter: NodeProcess
     assert add(voter, "kept")
     voter.terminate()
     make_read_only(voter.folder)
-    assert "sound" in cli("raft", "verify", "--data-dir", str(voter.folder))
+    cli("raft", "verify", "--data-dir", str(voter.folder))
     voter.start()
-    why_not(voter, "the disk is read-only")
+    why_not(voter, trouble(errno.EROFS))
     make_read_only(voter.folder, read_only=False)
     eventually(lambda: is_ready(voter) and has(voter, "kept"), "the voter to go on")
 
@@ -131,7 +138,9 @@ def test_a_voter_whose_journal_cannot_be_written_leaves_the_others_alone_and_ret
             for n in range(120):
                 url = f"{second.url}/settings/template/{n}"
                 eventually(lambda url=url: httpx.put(url, json=long).is_success, "a write")
-            why_not(first, "writing the journal")
+                if trouble(errno.ENOSPC) in first.log:
+                    break
+            assert "journal.db" in why_not(first, trouble(errno.ENOSPC))
             (disk / "filler").unlink()
             eventually(lambda: is_ready(first), "the voter to return")
             assert cluster.same_digest()
@@ -142,17 +151,17 @@ def test_a_voter_whose_journal_cannot_be_written_leaves_the_others_alone_and_ret
 def test_a_voter_that_may_not_use_its_journal_waits_until_it_may(tmp_path: Path) -> None:
     http, raft = free_ports(2)
     voter = NodeProcess("v1", f"v1=127.0.0.1:{http}/{raft}", http, tmp_path, "voter", 1)
-    if os.geteuid() == 0:
-        # Permissions hold up root too when it lacks these.
-        voter.launcher = ("setpriv", "--bounding-set=-dac_override,-dac_read_search")
     try:
         voter.start()
         eventually(lambda: is_ready(voter), "the voter")
         voter.terminate()
         journal = tmp_path / "raft" / "journal.db"
         journal.chmod(0)
+        if os.geteuid() == 0:
+            # File permissions apply to root too when it lacks these capabilities.
+            voter.launcher = ("setpriv", "--bounding-set=-dac_override,-dac_read_search")
         voter.start()
-        why_not(voter, f"user {os.geteuid()} may not use {journal}")
+        why_not(voter, trouble(errno.EACCES, journal))
         journal.chmod(0o600)
         eventually(lambda: is_ready(voter), "the voter to go on")
     finally:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,33 +11,28 @@ import httpx
 import pytest
 
 from tests.support.cluster import NodeProcess, TestCluster, eventually, free_ports
+from tests.support.preloaded import run_cli
 
 pytestmark = pytest.mark.cluster
 
 
 def run(node: NodeProcess) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(node.command(), capture_output=True, text=True, timeout=60, check=False)
-
-
-def cli(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "ringrift_cluster", *arguments], capture_output=True, text=True, timeout=60, check=False
-    )
+    return run_cli(*node.command()[3:])
 
 
 def test_a_second_process_on_one_data_directory_is_refused_in_a_sentence(cluster: TestCluster) -> None:
     twin = replace(cluster.nodes["f1"], port=free_ports(1)[0], process=None)
     ended = run(twin)
     assert ended.returncode == 2
-    assert "in use by another node process" in ended.stderr
+    assert str(twin.folder) in ended.stderr
+    assert "--data-dir" in ended.stderr
 
 
 def test_a_taken_port_is_refused_in_a_sentence(cluster: TestCluster, tmp_path: Path) -> None:
     stranger = replace(cluster.nodes["f1"], name="f9", folder=tmp_path / "f9", process=None)
     ended = run(stranger)
     assert ended.returncode == 2
-    assert f"port {stranger.port}" in ended.stderr
-    assert "cannot be listened on" in ended.stderr
+    assert str(stranger.port) in ended.stderr
 
 
 def test_a_cluster_list_that_differs_from_the_log_is_a_warning(cluster: TestCluster) -> None:
@@ -65,7 +59,7 @@ def test_two_nodes_at_one_index_print_the_same_digest(cluster: TestCluster) -> N
 def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
     voter = cluster.nodes["v2"]
     voter.post("/work/add", {"work_id": "dumped", "work_type": "validation"})
-    live = cli("state", "dump", "--json", "--api", voter.url)
+    live = run_cli("state", "dump", "--json", "--api", voter.url)
     assert live.returncode == 0, live.stderr
     shown = json.loads(live.stdout)
     assert "dumped" in shown["tables"]["work"]
@@ -73,7 +67,7 @@ def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
     eventually(lambda: voter.get("/raft/state")["applied"] > shown["index"] + 1, "entries after the dump")
     voter.kill()
     try:
-        offline = cli("state", "dump", "--data-dir", str(voter.folder), "--index", str(shown["index"]), "--json")
+        offline = run_cli("state", "dump", "--data-dir", str(voter.folder), "--index", str(shown["index"]), "--json")
         assert offline.returncode == 0, offline.stderr
         replayed = json.loads(offline.stdout)
         assert replayed["index"] == shown["index"]

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import fcntl
+import json
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -17,9 +20,11 @@ import ringrift_cluster
 from ringrift_cluster.client import Client, NewWork
 from ringrift_cluster.client.defaults import OwnCluster
 from ringrift_cluster.fleet import wheel
+from ringrift_cluster.fleet.update import UpdateOutcome
 from statemachine.settings.templates import Template
 from tests.support.cluster import WORKLOAD, eventually, free_ports
 from tests.support.libraries import lend_libraries
+from tests.support.preloaded import run_cli
 from tests.support.sshd import KINDS, Sshd, missing
 
 pytestmark = pytest.mark.cluster
@@ -49,24 +54,37 @@ class Operator:
         server = self.machines[machine]
         return f"{name}=ssh -i {server.key_file} -p {server.port} {server.user}@{server.address}"
 
-    def start(self, *arguments: str, who: str = "operator") -> subprocess.Popen[str]:
-        """A command in a shell that knows of no cluster."""
-        own = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
+    def environment(self, who: str) -> dict[str, str]:
+        """Return the environment of a shell that knows of no cluster."""
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
+        return {**inherited, "HOME": str(self.folder / who)}
+
+    def start(self, *arguments: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [sys.executable, "-m", "ringrift_cluster", *arguments],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            env={**own, "HOME": str(self.folder / who)},
+            env=self.environment("operator"),
             # Tests that run in the background ignore Ctrl-C, and so would the command.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         )
 
     def run(self, *arguments: str, code: int = 0, who: str = "operator") -> str:
-        process = self.start(*arguments, who=who)
-        said = process.communicate()[0]
-        assert process.returncode == code, said
-        return said
+        result = run_cli(*arguments, environment=self.environment(who))
+        assert result.returncode == code, result.stdout + result.stderr
+        return result.stdout + result.stderr
+
+    def run_json(self, *arguments: str, code: int = 0) -> list[Any]:
+        """Return the JSON documents that a command prints with `--json`."""
+        result = run_cli(*arguments, "--json", environment=self.environment("operator"))
+        assert result.returncode == code, result.stdout + result.stderr
+        documents, rest = [], result.stdout.strip()
+        while rest:
+            document, end = json.JSONDecoder().raw_decode(rest)
+            documents.append(document)
+            rest = rest[end:].strip()
+        return documents
 
     def create(self) -> list[str]:
         ports = ("--set", f"port={self.port}", "--set", f"raft_port={self.raft_port}")
@@ -109,9 +127,9 @@ def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(oper
         fcntl.flock(held, fcntl.LOCK_EX)
         process = operator.start(*operator.create())
         assert process.stdout
-        next(line for line in process.stdout if line.startswith("c: another command installs"))
+        next(line for line in process.stdout if line.startswith("c: ") and str(operator.node("c")) in line)
         process.send_signal(signal.SIGINT)
-        assert "the same command goes on from here" in process.communicate()[0]
+        process.communicate()
         assert process.returncode == 130
     assert operator.processes() == {}
 
@@ -123,31 +141,35 @@ def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(oper
 
     # A node that cannot start: the others make the cluster, and wait for it.
     (operator.node("c") / "data").touch()
-    said = operator.run(*operator.create(), code=1)
-    assert "! c: " in said
-    assert "The cluster runs without c." in said
+    partial = operator.run_json(*operator.create(), code=1)[-1]
+    assert [*partial["missing"], *partial["down"]] == ["c"]
     before = operator.processes()
     (operator.node("c") / "data").unlink()
 
-    said = operator.run(*operator.create())
-    assert "The cluster runs." in said
+    created = operator.run_json(*operator.create())[-1]
+    assert (created["missing"], created["down"]) == ([], [])
     assert operator.processes().items() >= {name: before[name] for name in "ab"}.items(), "they were left alone"
-    eventually(lambda: "voters heard 3 of 3" in operator.run("status"), "the leader to hear of c")
+    with operator.client() as client:
+        eventually(lambda: len(client.status().voters_heard) == 3, "the leader to hear of c")
 
-    # What it said about the next machine is true.
-    assert "Next:   ringrift-node fleet install gpu-1=" in said
+    # The recommended command adds a machine.
+    assert created["next"].startswith("ringrift-node fleet install gpu-1=")
     operator.add_follower()
-    assert "4 up of 4 machines" in operator.run("fleet", "list")
+
+    def machines_up() -> set[str]:
+        return {row["name"] for row in operator.run_json("fleet", "list")[-1]["machines"] if row["state"] == "up"}
+
+    eventually(lambda: machines_up() == {"a", "b", "c", "gpu-1"}, "all machines to be up")
 
     # The log knows how to log in, with which host key too.
     operator.run("fleet", "install", "a")
 
     # Once more it changes nothing, and nobody else gets a second cluster there.
     after = operator.processes()
-    assert "The cluster runs." in operator.run(*operator.create())
+    assert operator.run_json(*operator.create())[-1]["missing"] == []
     (operator.folder / "other").mkdir()
     said = operator.run(*operator.create(), code=1, who="other")
-    assert said.count("has a node of another cluster") == 3
+    assert all(str(operator.node(name)) in said for name in "abc")
     assert operator.processes() == after
 
     own = operator.own
@@ -155,10 +177,18 @@ def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(oper
         assert file.stat().st_mode & 0o077 == 0
 
 
-def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Operator) -> None:
-    # Both change nothing where the test above has made them.
-    operator.run(*operator.create())
-    operator.add_follower()
+@pytest.mark.parametrize(
+    "names",
+    [
+        pytest.param(("gpu-1",), id="follower"),
+        pytest.param(("a", "b", "c", "gpu-1"), id="all", marks=pytest.mark.long("upgrade")),
+    ],
+)
+def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Operator, names: tuple[str, ...]) -> None:
+    if not operator.runs("a"):
+        operator.run(*operator.create())
+    if not (operator.folder / "a/.ringrift-node/gpu-1/node.pid").exists():
+        operator.add_follower()
     template = Template(
         argv=("{python}", str(WORKLOAD), "--games", "{games}", "--seconds", "{seconds}", "--name", "{work}"),
         require_outputs=("games",),
@@ -173,22 +203,22 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         def add() -> None:
             name = f"w{len(added)}"
             client.work_add(
-                NewWork(work_id=name, work_type="export", template="stand-in", params={"games": "2", "seconds": "3"})
+                NewWork(work_id=name, work_type="export", template="stand-in", params={"games": "2", "seconds": "2"})
             )
             added.append(name)
 
-        for _ in range(4):
+        for _ in range(2):
             add()
         eventually(lambda: client.status().jobs, "a job to run")
         ends = client.events(follow=True, kinds=("WorkCompleted",))
-        updating = operator.start("fleet", "update", "--to", str(path), "--restart")
-        while updating.poll() is None:
-            next(ends)
-            add()
-        said = updating.communicate()[0]
-        assert updating.returncode == 0, said
-        assert said.endswith("\nupdated: 4\n4 machines\n")
-        assert {row.release for row in client.fleet().machines} == {new.version}
+        only = [word for name in names for word in ("--only", name)]
+        with ThreadPoolExecutor(1) as pool:
+            updating = pool.submit(operator.run_json, "fleet", "update", "--to", str(path), "--restart", *only)
+            while not updating.done():
+                add()
+                next(ends)
+        assert updating.result()[-1]["counts"]["updated"] == len(names)
+        assert {row.name for row in client.fleet().machines if row.release == new.version} == set(names)
 
         def over() -> bool:
             return client.status().work_queue.by_status.get("completed") == len(added)
@@ -204,5 +234,5 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
             os.kill(int((operator.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)
     voters = operator.own.voters.read_text(encoding="utf-8").strip()
     operator.run("fleet", "install", operator.place("b", "b"), "--cluster", voters, "--accept-new")
-    said = operator.run("fleet", "update", "--to", str(path), "--restart")
-    assert f"c: started again, with {new.version}" in said.splitlines()
+    *updates, _ = operator.run_json("fleet", "update", "--to", str(path), "--restart", "--only", "c")
+    assert {update["name"]: update["outcome"] for update in updates}["c"] == UpdateOutcome.STARTED

@@ -41,9 +41,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[TestCluster
         made.lay_out()
         gateway = made.nodes["f1"]
         gateway.flags += ("--ssh-key-file", str(servers[0].key_file))
-        for node in made.nodes.values():
-            node.start()
-        made.leader()
+        made.start_nodes()
         made.seed()
         play = folder / "play.py"
         play.write_text(PLAY)

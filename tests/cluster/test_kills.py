@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
-import time
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import psutil
@@ -14,22 +15,19 @@ from statemachine.commands.cluster import ChangeSetting
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.settings.templates import Template
-from tests.support.cluster import NodeProcess, TestCluster, eventually
+from tests.support.cluster import WORKLOAD, NodeProcess, TestCluster, eventually
 from tests.support.load import acknowledged
 
 pytestmark = pytest.mark.cluster
 
 
-def add(node: NodeProcess, work: str, games: int = 10, seconds: float = 0.2) -> None:
-    answer = node.post(
-        "/work/add",
-        {
-            "work_id": work,
-            "work_type": "selfplay",
-            "template": "stand-in",
-            "params": {"games": str(games), "seconds": str(seconds)},
-        },
-    )
+def add(node: NodeProcess, work: str, games: int, release: Path) -> None:
+    """Add an item whose program runs until the file `release` exists."""
+    script = f'until [ -e {release} ]; do sleep 0.1; done; exec "$@"'
+    workload = ("{python}", str(WORKLOAD), "--games", str(games), "--seconds", "0.1", "--name", "{work}")
+    template = Template(argv=("sh", "-c", script, "sh", *workload), require_counts=("games",))
+    node.propose(ChangeSetting(f"template/{work}", settings_codec.encode(template)))
+    answer = node.post("/work/add", {"work_id": work, "work_type": "selfplay", "template": work})
     assert answer.is_success, answer.text
 
 
@@ -42,8 +40,10 @@ def workload_of(work: str) -> psutil.Process | None:
     """The stand-in process that runs for an item, if there is one."""
     for process in psutil.process_iter(["cmdline"]):
         line = process.info["cmdline"] or []
-        if work in line and any(part.endswith("workload.py") for part in line) and "shim" not in " ".join(line):
-            return process
+        # The shell's forks have its command line until they run `sleep`.
+        with suppress(psutil.NoSuchProcess):
+            if line[:1] == ["sh"] and work in line and process.parent().cmdline() != line:
+                return process
     return None
 
 
@@ -82,7 +82,7 @@ print(2 * int(groups) * (a < b), "wins,", 2 * int(groups) * (a > b), "losses")""
 def test_a_tournament_goes_on_when_the_leader_is_killed_in_the_middle_of_a_round(cluster: TestCluster) -> None:
     stage = Stage(template="arena")
     game = GameConfig(stage, Selfplay(stage), Training(stage), Gate(stage), enabled=False)
-    words = ("{python}", "-c", ARENA, "{participant_a}", "{participant_b}", "{groups}")
+    words = ("{python}", "-I", "-S", "-c", ARENA, "{participant_a}", "{participant_b}", "{groups}")
     arena = Template(argv=words, summary=r"(?P<wins>\d+) wins, (?P<losses>\d+) losses")
     leader = cluster.leader()
     settings = (
@@ -108,14 +108,16 @@ def _ended(node: NodeProcess) -> dict[str, Any] | None:
     return seen if seen["status"] != "running" else None
 
 
-def test_a_job_outlives_its_node_process_and_is_adopted(cluster: TestCluster) -> None:
+def test_a_job_outlives_its_node_process_and_is_adopted(cluster: TestCluster, tmp_path: Path) -> None:
     node = cluster.nodes["f1"]
-    add(node, "adopted", games=30, seconds=8)
+    add(node, "adopted", games=30, release=tmp_path / "release")
     running = eventually(lambda: workload_of("adopted"), "the workload to run")
     eventually(lambda: work_of(node, "adopted")["status"] == "running", "the item to be running")
     node.kill()
     assert running.is_running()
     node.start()
+    eventually(lambda: "event=adopted jobs=1" in node.log, "the job to be adopted", 60.0)
+    (tmp_path / "release").touch()
     eventually(lambda: work_of(node, "adopted")["status"] == "completed", "the adopted job to be counted", 60.0)
     row = work_of(node, "adopted")
     assert row["grants"] == 1, "it was the same attempt, not a second one"
@@ -123,13 +125,14 @@ def test_a_job_outlives_its_node_process_and_is_adopted(cluster: TestCluster) ->
     assert not running.is_running()
 
 
-def test_a_killed_workload_is_tried_again_and_its_games_count_once(cluster: TestCluster) -> None:
+def test_a_killed_workload_is_tried_again_and_its_games_count_once(cluster: TestCluster, tmp_path: Path) -> None:
     node = cluster.nodes["f1"]
     before = all_games(node)
-    add(node, "murdered", games=20, seconds=4)
+    add(node, "murdered", games=20, release=tmp_path / "release")
     victim = eventually(lambda: workload_of("murdered"), "the workload to run")
     eventually(lambda: work_of(node, "murdered")["status"] == "running", "the item to be running")
     os.kill(victim.pid, signal.SIGKILL)
+    (tmp_path / "release").touch()
     eventually(lambda: work_of(node, "murdered")["status"] == "completed", "the second attempt to be counted", 60.0)
     assert work_of(node, "murdered")["grants"] == 2
     assert all_games(node) - before == 20
@@ -138,10 +141,8 @@ def test_a_killed_workload_is_tried_again_and_its_games_count_once(cluster: Test
 def test_a_stopped_leader_hands_over_and_leaves_within_ten_seconds(cluster: TestCluster) -> None:
     leader = cluster.leader()
     term = leader.get("/status")["term"]
-    began = time.monotonic()
-    assert leader.terminate() == 0
-    assert time.monotonic() - began < 10
-    heir = cluster.leader(besides=leader.name, timeout_s=10.0)
+    assert leader.terminate(timeout_s=10.0) == 0
+    heir = cluster.leader(besides=leader.name)
     assert heir.get("/status")["term"] > term
     assert "leadership_handed_over" in leader.log
     leader.start()
@@ -169,9 +170,9 @@ def test_all_voters_killed_at_once_lose_nothing_acknowledged(cluster: TestCluste
 def test_nothing_of_ours_runs_when_nothing_should(cluster: TestCluster) -> None:
     node = cluster.nodes["f1"]
     eventually(lambda: node.get("/jobs")["active_total"] == 0, "all jobs to end")
-    shims = [
-        p.info["cmdline"]
-        for p in psutil.process_iter(["cmdline"])
-        if str(cluster.folder) in " ".join(p.info["cmdline"] or []) and "serve" not in (p.info["cmdline"] or [])
-    ]
-    assert shims == []
+
+    def leftovers() -> list[list[str]]:
+        lines = (process.info["cmdline"] or [] for process in psutil.process_iter(["cmdline"]))
+        return [line for line in lines if f"{cluster.folder}/" in " ".join(line) and "serve" not in line]
+
+    eventually(lambda: not leftovers(), "the shims to exit")

@@ -12,7 +12,7 @@ from typing import Any
 import psutil
 import pytest
 
-from statemachine.commands.cluster import ChangeSetting, RaiseFeatureLevel
+from statemachine.commands.cluster import ChangeSetting
 from statemachine.commands.work import AddWork
 from statemachine.settings import Artifacts, Timing
 from statemachine.settings import codec as settings_codec
@@ -49,7 +49,6 @@ def cluster(tmp_path: Path) -> Iterator[TestCluster]:
     nodes = TestCluster(tmp_path, voters=1, followers=2)
     try:
         nodes.start()
-        nodes.leader().propose(RaiseFeatureLevel(4))
         yield nodes
     finally:
         nodes.stop()

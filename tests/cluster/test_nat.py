@@ -24,7 +24,8 @@ from tests.nemesis.cluster import NemesisCluster
 from tests.nemesis.credentials import Credentials
 from tests.nemesis.links import SHUT, towards
 from tests.nemesis.network import CLIENTS, Network, missing, sweep
-from tests.support.cluster import PATIENCE, NodeProcess, eventually
+from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
+from tests.support.preloaded import run_cli
 
 #: says a line now and then until it is enough, and leaves a file
 TALKER = """
@@ -51,6 +52,20 @@ class HiddenCluster(NemesisCluster):
 
     followers: int = 2
     spares: tuple[str, ...] = ()
+
+    def lay_out(self) -> None:
+        if self.network is not None:
+            super().lay_out()
+            return
+        # Without namespaces, the followers advertise a port on which nothing listens.
+        assert self.credentials is not None
+        TestCluster.lay_out(self)
+        self.voting = self.names(self.voters, 0)
+        for name, node in self.nodes.items():
+            node.flags = self.credentials.flags(name, node.host, votes=name in self.voting)
+            if name not in self.voting:
+                node.flags += ("--advertise", f"{node.host}:{free_ports(1)[0]}")
+            node.token, node.trust = self.credentials.token, self.credentials.context
 
     def start(self) -> None:
         self.lay_out()
@@ -83,21 +98,27 @@ class HiddenCluster(NemesisCluster):
             ChangeSetting("template/talker", settings_codec.encode(template)),
         )
 
-    def command(self, place: str, *arguments: str) -> subprocess.Popen[str]:
-        """`ringrift-node` at a place of the network."""
-        assert self.network is not None
+    def environment(self) -> dict[str, str]:
         assert self.credentials is not None
-        environ = {
+        return {
             **os.environ,
             "RINGRIFT_TLS_CA": str(self.folder / "ca.crt"),
             "RINGRIFT_AUTH_TOKEN": self.credentials.token,
         }
+
+    def command(self, place: str, *arguments: str) -> subprocess.Popen[str]:
+        """Start `ringrift-node` at a place of the network."""
+        launcher = self.network.launcher(place) if self.network else ()
         return subprocess.Popen(
-            [*self.network.launcher(place), sys.executable, "-m", "ringrift_cluster", *arguments],
-            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environ,
+            [*launcher, sys.executable, "-m", "ringrift_cluster", *arguments],
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=self.environment(),
         )  # fmt: skip
 
     def run(self, place: str, *arguments: str) -> str:
+        if self.network is None:
+            result = run_cli(*arguments, environment=self.environment())
+            assert result.returncode == 0, result.stdout + result.stderr
+            return result.stdout
         with self.command(place, *arguments) as process:
             said, _ = process.communicate(timeout=60 * PATIENCE)
         assert process.returncode == 0, said
@@ -152,6 +173,17 @@ def hidden(folder: Path) -> Iterator[HiddenCluster]:
             made.stop()
 
 
+def test_a_follower_with_an_unreachable_address_is_reached_through_its_channel(tmp_path: Path) -> None:
+    cluster = HiddenCluster(tmp_path, credentials=Credentials(tmp_path))
+    try:
+        cluster.start()
+        cluster.seed()
+        _use_the_channel(cluster)
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.long("nat")
 def test_a_follower_that_nobody_can_dial_is_reached_through_its_channel(tmp_path: Path) -> None:
     if why := missing():
         pytest.skip(f"unsupported here: {why}")
@@ -160,18 +192,23 @@ def test_a_follower_that_nobody_can_dial_is_reached_through_its_channel(tmp_path
     def scenario() -> None:
         with hidden(tmp_path) as cluster:
             f1 = cluster.nodes["f1"]
-            eventually(lambda: {"f1", "f2"} <= cluster.channels().keys(), "the followers' channels", 60.0)
             with pytest.raises(httpx.ConnectTimeout):
                 httpx.get(f"{f1.url}/health", verify=cluster.credentials.context, timeout=0.5)  # type: ignore[union-attr]
-            _its_log_is_followed_while_its_voter_dies(cluster)
-            _it_is_looked_at(cluster)
-            _a_template_is_tried_on_it(cluster)
-            _it_begins_anew_and_keeps_its_job(cluster, f1)
-            cluster.run(CLIENTS, "shutdown", "f1", "--api", cluster.voters_api)
-            assert f1.process is not None
-            assert f1.process.wait(20 * PATIENCE) == 0
+            _use_the_channel(cluster)
 
     in_a_thread(scenario)
+
+
+def _use_the_channel(cluster: HiddenCluster) -> None:
+    f1 = cluster.nodes["f1"]
+    eventually(lambda: {"f1", "f2"} <= cluster.channels().keys(), "the followers' channels", 60.0)
+    _its_log_is_followed_while_its_voter_dies(cluster)
+    _it_is_looked_at(cluster)
+    _a_template_is_tried_on_it(cluster)
+    _it_begins_anew_and_keeps_its_job(cluster, f1)
+    cluster.run(CLIENTS, "shutdown", "f1", "--api", cluster.voters_api)
+    assert f1.process is not None
+    assert f1.process.wait(20 * PATIENCE) == 0
 
 
 def _its_log_is_followed_while_its_voter_dies(cluster: HiddenCluster) -> None:
@@ -236,6 +273,6 @@ def _it_begins_anew_and_keeps_its_job(cluster: HiddenCluster, f1: NodeProcess) -
     cluster.run(CLIENTS, "restart", "f1", "--api", cluster.voters_api)
     eventually(lambda: f1.log.count("event=node_started") == 2, "the node to begin anew", 60.0)
     assert f1.process.poll() is None, "it is another process"
-    eventually(lambda: "adopted jobs=1" in f1.log, "its job to be adopted")
+    eventually(lambda: "event=adopted jobs=1" in f1.log, "its job to be adopted")
     enough.touch()
     eventually(lambda: cluster.job(job)["actual"] == "succeeded", "the job to end")

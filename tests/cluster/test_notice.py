@@ -41,11 +41,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestClus
         node = made.nodes[name]
         node.flags = (*node.flags, "--notice-file", str(tmp_path / f"{name}.notice"), "--notice-every-s", request.param)
     try:
-        for node in made.nodes.values():
-            node.start()
-        made.leader()
-        for node in made.nodes.values():
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+        made.start_nodes()
         made.seed()
         yield made
     finally:

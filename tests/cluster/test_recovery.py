@@ -91,13 +91,15 @@ def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster:
     kept = work_of(keep)
     for name in ("v1", "v3"):
         cluster.nodes[name].kill()
-    assert "a node runs on the data directory" in cli("raft", "verify", "--data-dir", str(keep.folder), code=2)
+    assert str(keep.folder) in cli("raft", "verify", "--data-dir", str(keep.folder), code=2)
     keep.kill()
 
     member = next(m for m in keep.cluster.split(",") if m.startswith("v2="))
     words = ("raft", "recover", "--data-dir", str(keep.folder), "--keep", member)
-    assert "what only the lost voters have is gone" in cli(*words, code=2)
-    assert "the old files are in" in cli(*words, "--yes-i-have-lost-quorum")
+    assert "--yes-i-have-lost-quorum" in cli(*words, code=2)
+    output = cli(*words, "--yes-i-have-lost-quorum")
+    (old_files,) = (path for path in keep.folder.glob("raft.*") if path.is_dir())
+    assert old_files.name in output
 
     again = cluster.nodes["v2"] = started(keep, cluster=member)
     eventually(lambda: again.get("/status")["ready"], "the recovered cluster to be ready", 60.0)
@@ -108,16 +110,14 @@ def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster:
     # A follower notices, leaves, and begins anew in the new cluster.
     assert follower.process is not None
     assert follower.process.wait(30 * PATIENCE) == 75
-    assert "the voters now belong to cluster" in follower.log
+    assert "cluster_changed" in follower.log
     follower.start()
     eventually(lambda: "new" in work_of(follower), "the follower to follow the new cluster", 60.0)
 
     # A lost voter that comes back on its old files is not let in, and changes nothing.
     lost = cluster.nodes["v1"]
     lost.start()
-    eventually(
-        lambda: any("belongs to cluster" in s for s in lost.get("/status")["refused"].values()), "a refusal", 30.0
-    )
+    eventually(lambda: any(old in s for s in lost.get("/status")["refused"].values()), "a refusal", 30.0)
     assert not lost.get("/status")["ready"]
     lost.kill()
     assert again.get("/status")["voters"] == ["v2"]
@@ -127,9 +127,7 @@ def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster:
     lost.start()
     eventually(lambda: lost.get("/status")["ready"], "the replaced voter to follow", 60.0)
     eventually(lambda: status_of(again, "v1") == "alive", "the replaced voter to be heard", 60.0)
-    eventually(
-        lambda: "voters from entry" in cli("voters", "add", "v1", "--api", again.url), "the voter to be added", 60.0
-    )
+    cli("voters", "add", "v1", "--api", again.url)
     eventually(lambda: lost.get("/status")["voters"] == ["v1", "v2"], "the voter to know that it counts", 60.0)
     # It begins again as a voter.
     eventually(lambda: "new" in work_of(lost), "the voter to answer with the work", 30.0)

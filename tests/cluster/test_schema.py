@@ -1,37 +1,32 @@
 """Requests made up from the OpenAPI document, right and wrong ones, against a running voter and a follower.
 
-`make fuzz` runs the same with many more examples (`RINGRIFT_FUZZ_EXAMPLES`).
+`make test` sends one valid request to each operation and an invalid one to a sample of them. `make fuzz` sends many of
+both kinds (`RINGRIFT_FUZZ_EXAMPLES`). schemathesis is imported lazily, because every worker collects this module.
 """
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from typing import Any
+from functools import cache
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import pytest
-import requests
-import schemathesis
 from hypothesis import HealthCheck, Phase, given, seed, settings
-from hypothesis import strategies as hs
-from schemathesis import Case, GenerationMode, SerializationContext
-from schemathesis.checks import not_a_server_error
-from schemathesis.specs.openapi.checks import (
-    content_type_conformance,
-    response_headers_conformance,
-    response_schema_conformance,
-    status_code_conformance,
-)
 
 from tests.support.cluster import TestCluster, eventually
 
+if TYPE_CHECKING:
+    import requests
+    from schemathesis import Case
+
 pytestmark = pytest.mark.cluster
 
-EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "2"))
+EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 TOKEN = "the token of this test"
 WITH_TOKEN = {"authorization": f"Bearer {TOKEN}"}
-CHECKS = [status_code_conformance, content_type_conformance, response_headers_conformance, response_schema_conformance]
+LONG = pytest.mark.long("fuzz")
 #: codes with which a node may answer 502, 503 and 504
 UNAVAILABLE = {
     "no_leader", "stale", "read_only", "halted", "not_ready", "outcome_unknown", "unreachable", "no_channel",
@@ -45,8 +40,7 @@ NOT_CALLED = {
 }
 
 
-@schemathesis.serializer("application/msgpack")
-def packed(context: SerializationContext, value: object) -> bytes:
+def packed(context: object, value: object) -> bytes:
     return value if isinstance(value, bytes) else msgspec.msgpack.encode(value, enc_hook=str)
 
 
@@ -75,16 +69,29 @@ def short(case: Case) -> Case:
     return case
 
 
-def fuzz(url: str, modes: list[GenerationMode], examples: int, judge: Callable[[requests.Session, Case], None]) -> None:
-    """Make up requests of these modes for every operation, and let `judge` send them and look at the answers."""
+@cache
+def operations(url: str) -> list[Any]:
+    """Load the operations of a node once; each caches its strategies, which are expensive to build."""
+    import schemathesis
+
+    schemathesis.serializer("application/msgpack")(packed)
     schema = schemathesis.openapi.from_url(f"{url}/openapi.json", headers=WITH_TOKEN)
     schema.config.update(base_url=url)
+    loaded = [result.ok() for result in schema.get_all_operations()]
+    return [operation for operation in loaded if (operation.method.upper(), operation.path) not in NOT_CALLED]
+
+
+def fuzz(selected: list[Any], mode: str, examples: int, judge: Callable[[requests.Session, Case], None]) -> None:
+    """Generate "positive" or "negative" requests for the operations, and let `judge` send and check them."""
+    import requests
+    from schemathesis import GenerationMode
+
     with requests.Session() as session:
-        for result in schema.get_all_operations():
-            operation = result.ok()
-            if (operation.method.upper(), operation.path) in NOT_CALLED:
-                continue
-            cases = hs.one_of([operation.as_strategy(generation_mode=mode) for mode in modes])
+        for operation in selected:
+            cases = operation.as_strategy(generation_mode=GenerationMode(mode))
+            if mode == "negative":
+                # An operation without parameters has no invalid request.
+                cases |= operation.as_strategy(generation_mode=GenerationMode.POSITIVE)
 
             @seed(1)
             @settings(
@@ -102,31 +109,51 @@ def fuzz(url: str, modes: list[GenerationMode], examples: int, judge: Callable[[
 
 
 def conforms(session: requests.Session, case: Case) -> None:
+    from schemathesis.checks import not_a_server_error
+    from schemathesis.specs.openapi import checks
+
     answer = case.call(session=session, headers=WITH_TOKEN, timeout=10)
     if answer.status_code in (502, 503, 504):
         assert answer.json()["code"] in UNAVAILABLE, answer.text
     else:
         case.validate_response(answer, checks=[not_a_server_error])
-    case.validate_response(answer, checks=CHECKS)
+    documented = [
+        checks.status_code_conformance,
+        checks.content_type_conformance,
+        checks.response_headers_conformance,
+        checks.response_schema_conformance,
+    ]
+    case.validate_response(answer, checks=documented)
 
 
-@pytest.mark.parametrize(("node", "examples"), [("v1", EXAMPLES), ("f1", EXAMPLES // 2)], ids=["voter", "follower"])
+@pytest.mark.parametrize(
+    ("node", "mode", "stride", "examples"),
+    [
+        ("v1", "positive", 1, 1),
+        ("v1", "negative", 10, 3),
+        ("f1", "positive", 5, 1),
+        *(
+            pytest.param(node, mode, 1, EXAMPLES // 2, marks=LONG)
+            for node in ("v1", "f1")
+            for mode in ("positive", "negative")
+        ),
+    ],
+)
 def test_no_request_makes_a_node_fail_and_every_answer_is_as_documented(
-    cluster: TestCluster, node: str, examples: int
+    cluster: TestCluster, node: str, mode: str, stride: int, examples: int
 ) -> None:
-    fuzz(cluster.nodes[node].url, [GenerationMode.POSITIVE, GenerationMode.NEGATIVE], examples, conforms)
+    fuzz(operations(cluster.nodes[node].url)[::stride], mode, examples, conforms)
     assert len(cluster.living()) == 2
     for one in cluster.living():
         assert one.get("/health")["healthy"], one.log
         assert "Traceback" not in one.log
 
 
-def test_without_the_token_nothing_is_written(cluster: TestCluster) -> None:
+@pytest.mark.parametrize("examples", [1, pytest.param(EXAMPLES // 2, marks=LONG)])
+def test_without_the_token_nothing_is_written(cluster: TestCluster, examples: int) -> None:
     refused: list[int] = []
 
     def judge(session: requests.Session, case: Case) -> None:
-        if case.method.upper() in ("GET", "HEAD"):
-            return
         for headers in ({}, {"authorization": "Bearer wrong"}):
             answer = case.call(session=session, headers=headers, timeout=10)
             assert answer.status_code == 401, f"{case.method} {case.path} answered {answer.status_code}"
@@ -141,6 +168,7 @@ def test_without_the_token_nothing_is_written(cluster: TestCluster) -> None:
         return [settings, *(set(voter.get(f"/state/dump?table={table}")["tables"][table]) for table in tables)]
 
     before = made()
-    fuzz(voter.url, [GenerationMode.POSITIVE], EXAMPLES // 2, judge)
+    writes = [operation for operation in operations(voter.url) if operation.method.upper() not in ("GET", "HEAD")]
+    fuzz(writes, "positive", examples, judge)
     assert refused
     assert made() == before

@@ -31,7 +31,7 @@ def flags_of(files: TlsFiles) -> tuple[str, ...]:
 class Guarded:
     """One voter and one follower under TLS and tokens, and the secrets that they hold."""
 
-    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, preloaded: bool) -> None:
         self.folder = folder
         self.authority = Authority(folder / "pki")
         self.secrets = {name: fresh_secret() for name in ("root", "ops", "join")}
@@ -41,12 +41,19 @@ class Guarded:
         join = folder / "join"
         join.write_text(self.secrets["join"])
         self.voter = NodeProcess(
-            "v1", cluster, ports[0], folder / "v1", "voter", 1, flags_of(self.authority.issue("v1")), preloaded=False
+            "v1",
+            cluster,
+            ports[0],
+            folder / "v1",
+            "voter",
+            1,
+            flags_of(self.authority.issue("v1")),
+            preloaded=preloaded,
         )
         node_files = self.authority.issue("f1", voter=False)
         self.follower = NodeProcess(
             "f1", cluster, ports[2], folder / "f1", "follower", 0,
-            (*flags_of(node_files), "--join-token-file", str(join)), preloaded=False,
+            (*flags_of(node_files), "--join-token-file", str(join)), preloaded=preloaded,
         )  # fmt: skip
         self.http = httpx.Client(verify=client_context(self.authority.ca), timeout=15.0)
         self.said: list[str] = []
@@ -80,8 +87,8 @@ class Guarded:
 
 
 @pytest.fixture
-def guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guarded]:
-    made = Guarded(tmp_path, monkeypatch)
+def guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[Guarded]:
+    made = Guarded(tmp_path, monkeypatch, preloaded=getattr(request, "param", True))
     try:
         yield made
     finally:
@@ -90,7 +97,10 @@ def guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Guarded
 
 def work_on(guarded: Guarded) -> None:
     """An item is run by the voter; while it runs, its processes are looked at."""
-    template = Template(argv=("{python}", str(WORKLOAD), "--games", "2", "--seconds", "2", "--name", "{work}"))
+    release = guarded.folder / "release"
+    script = f'until [ -e {release} ]; do sleep 0.1; done; exec "$@"'
+    workload = ("{python}", str(WORKLOAD), "--games", "2", "--seconds", "0.1", "--name", "{work}")
+    template = Template(argv=("sh", "-c", script, "sh", *workload))
     command = encode_command(ChangeSetting("template/stand-in", settings_codec.encode(template)))
     headers = {"content-type": "application/msgpack"}
     body = msgspec.msgpack.encode([command])
@@ -106,7 +116,9 @@ def work_on(guarded: Guarded) -> None:
     def children() -> list[dict[str, str]]:
         return [environ for path in guarded.voter.folder.glob("jobs/*/") for environ in _environments(path)]
 
-    seen = eventually(children, "the job's processes", 60.0)
+    eventually(lambda: any("RINGRIFT_JOB_DIR" in environ for environ in children()), "the job's program", 60.0)
+    seen = children()
+    release.touch()
     for environ in seen:
         assert not set(environ.values()) & set(guarded.secrets.values())
         assert not any("TOKEN" in name or "SECRET" in name for name in environ)
@@ -124,6 +136,8 @@ def _environments(job_dir: Path) -> Iterator[dict[str, str]]:
             yield environ
 
 
+# Only a node that is not preloaded shows its own command line in the process table.
+@pytest.mark.parametrize("guarded", [False], indirect=True, ids=["executed"])
 def test_no_secret_is_anywhere_but_in_its_own_file(guarded: Guarded) -> None:
     guarded.make("ops", "admin")
     guarded.make("join", "join")
@@ -154,7 +168,7 @@ def test_no_secret_is_anywhere_but_in_its_own_file(guarded: Guarded) -> None:
     assert guarded.ask(guarded.voter, "POST", "/tokens/revoke", json={"name": "node:f1"}).status_code == 200
     assert guarded.follower.process is not None
     assert guarded.follower.process.wait(60) == 70
-    assert "f1: token 'node:f1' is over: revoked" in guarded.follower.log
+    assert any("node:f1" in line and "revoked" in line for line in guarded.follower.log.splitlines())
     guarded.voter.terminate()
 
     wanted = {name: value.encode() for name, value in guarded.secrets.items()} | {"guess": b"a wrong guess"}
@@ -176,7 +190,7 @@ def test_a_follower_that_is_not_let_in_says_why_and_does_not_start(guarded: Guar
     guarded.follower.start()
     assert guarded.follower.process is not None
     assert guarded.follower.process.wait(60) == 2
-    assert "no voter lets f1 in: no such token is known here" in guarded.follower.log
+    assert "--scope join" in guarded.follower.log
 
 
 def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
@@ -194,7 +208,8 @@ def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
     follower.start()
     assert follower.process is not None
     assert follower.process.wait(60) == 2
-    assert "RINGRIFT_AUTH_TOKEN_FILE has the token 'ops', which is somebody's and no node's" in follower.log
+    (refusal, *_) = (line for line in follower.log.splitlines() if "token_of_a_person" in line)
+    assert all(value in refusal for value in ("RINGRIFT_AUTH_TOKEN_FILE", "ops", "--join-token-file"))
     assert not own.exists()
 
     def tokens() -> dict[str, str]:
@@ -204,12 +219,12 @@ def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
     assert "node:f1" not in tokens()
     # Started again, it has a token of its own and needs no other.
     for follower.flags in (joining, joining[:-2]):
+        earlier_log = follower.log
         follower.start()
         guarded.wait_for(follower)
         assert tokens()["node:f1"] == "join"
         follower.terminate()
-    assert "RINGRIFT_AUTH_TOKEN_FILE is for commands and ignored: this node has a join token." in follower.log
-    assert "RINGRIFT_AUTH_TOKEN_FILE is for commands and ignored: this node has a token of its own." in follower.log
+        assert "RINGRIFT_AUTH_TOKEN_FILE" in follower.log.removeprefix(earlier_log), "the ignored variable is named"
 
 
 def test_a_follower_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_it(

@@ -31,10 +31,7 @@ def plain(tmp_path: Path) -> Iterator[TestCluster]:
     for name, node in cluster.nodes.items():
         cluster.nodes[name] = replace(node, flags=(*node.flags, "--cluster-secret-file", str(secret)))
     try:
-        for node in cluster.nodes.values():
-            node.start()
-        for node in cluster.nodes.values():
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+        cluster.start_nodes()
         yield cluster
     finally:
         cluster.stop()
@@ -62,7 +59,7 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
             node = plain.nodes[name]
             flags = (*node.flags, "--tls-cert", str(files.cert), "--tls-key", str(files.key), "--tls-ca", str(files.ca))
             moving = restart(plain, name, flags=(*flags, "--tls-transition"))
-            assert "tls_transition is on" in str(moving.get("/status"))
+            assert "tls_transition" in str(moving.get("/status")["complaints"])
             # It takes both from now on.
             assert httpx.get(f"https://127.0.0.1:{node.port}/health", verify=trust).status_code == 200
             load.goes_on()

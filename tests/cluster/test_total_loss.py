@@ -22,20 +22,23 @@ PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('first')",
     "play.py": "import sys, uuid; open(sys.argv[2], 'w').writelines(f'{uuid.uuid4()}\\n' for _ in range(3))",
     "train.py": "import sys, uuid; open(sys.argv[3], 'w').write(f'{open(sys.argv[1]).read()} {uuid.uuid4()}')",
-    "match.py": "import sys; print(sys.argv[3], 'won, 0 lost')",
+    "match.py": """import os, sys
+a, b, games = *map(os.path.getsize, sys.argv[1:3]), int(sys.argv[3])
+wins = games // 2 if a == b else games * (a > b)
+print(wins, "won,", games - wins, "lost")""",
     manifest.FILE: """
 configs = ["hex8_2p"]
 [initial]
-run = "python init.py {out}/model.pt"
+run = "python -S init.py {out}/model.pt"
 outputs = [{ glob = "*.pt", kind = "model" }]
 [selfplay]
-run = "python play.py {model} {out}/games.txt"
+run = "python -S play.py {model} {out}/games.txt"
 outputs = [{ glob = "*.txt", kind = "games", count = "lines", unit = "games" }]
 [training]
-run = "python train.py {init} {inputs:games} {out}/model.pt"
+run = "python -S train.py {init} {inputs:games} {out}/model.pt"
 outputs = [{ glob = "*.pt", kind = "model" }]
 [evaluation]
-run = "python match.py {a} {b} {games}"
+run = "python -S match.py {a} {b} {games}"
 seats_a = 1
 summary = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost"
 [loop.selfplay]

@@ -13,6 +13,7 @@ import pytest
 
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import ChangeSetting
+from statemachine.errors import Code
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 from tests.support.next_release import LEVEL, Salute
 
@@ -54,8 +55,8 @@ def raised(node: NodeProcess) -> httpx.Response:
 
 
 @pytest.fixture
-def mixed(tmp_path: Path) -> Iterator[TestCluster]:
-    cluster = TestCluster(tmp_path, voters=3, followers=1, cpu_slots=0)
+def mixed(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestCluster]:
+    cluster = TestCluster(tmp_path, voters=request.param, followers=1, cpu_slots=0)
     try:
         cluster.start()
         yield cluster
@@ -63,6 +64,7 @@ def mixed(tmp_path: Path) -> Iterator[TestCluster]:
         cluster.stop()
 
 
+@pytest.mark.parametrize("mixed", [1, pytest.param(3, marks=pytest.mark.long("upgrade"))], indirect=True)
 def test_a_rolling_upgrade_uses_nothing_new_before_every_node_can(mixed: TestCluster) -> None:
     written = 0
 
@@ -74,29 +76,30 @@ def test_a_rolling_upgrade_uses_nothing_new_before_every_node_can(mixed: TestClu
             assert answer.is_success, answer.text
         mixed.same_digest()
 
-    old = mixed.nodes["v2"]
+    order = [name for name in ("v1", "f1", "v3", "v2") if name in mixed.nodes]
+    old = mixed.nodes[order[-1]]
     eventually(lambda: old.get("/status")["feature_level"] == LEVEL - 1, "the new cluster to be at its release's level")
-    assert f"supports level {LEVEL - 1}" in raised(old).json()["detail"]
-    for name in ("v1", "f1", "v3", "v2"):
+    unsupported = raised(old).json()
+    assert unsupported["code"] == Code.INVALID
+    assert str(LEVEL - 1) in unsupported["detail"]
+    for name in order:
         upgrade(mixed, name)
         goes_on()
         # The leader may be of either release: both keep the entry out that an older node could not read.
         refused = salute(mixed.nodes[name])
         assert not refused.is_success
-        assert (
-            f"needs feature level {LEVEL} and the cluster is at {LEVEL - 1}"
-            in noted(mixed.nodes[name], "new").json()["detail"]
-        )
+        assert f"ringrift-node feature-level {LEVEL}" in noted(mixed.nodes[name], "new").json()["detail"]
         assert noted(mixed.nodes[name], "").is_success
         # Where no door keeps it out of the log, the replicas refuse it alike.
         past_the_door = propose(mixed.nodes[name], ChangeSetting("controller/placement", '{"note":"new"}'))
         (result,) = msgspec.msgpack.decode(past_the_door.content)["results"]
-        assert result["detail"] == "setting controller/placement: Object contains unknown field `note`"
+        assert result["code"] == Code.INVALID
+        assert "note" in result["detail"]
         goes_on()
         told = raised(mixed.nodes[name])
-        if name == "v2":
+        if name == old.name:
             break
-        assert (told.status_code, "upgrade or remove them first" in told.text) == (409, True)
+        assert (told.status_code, old.name in told.json()["detail"]) == (409, True)
 
     def agreed() -> bool:
         return raised(mixed.nodes["v1"]).is_success

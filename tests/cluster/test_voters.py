@@ -26,10 +26,7 @@ def grown(tmp_path: Path) -> Iterator[TestCluster]:
     for name, port in zip(("f1", "f2"), free_ports(2), strict=True):
         cluster.nodes[name] = replace(cluster.nodes[name], flags=(*cluster.nodes[name].flags, "--raft-port", str(port)))
     try:
-        for node in cluster.nodes.values():
-            node.start()
-        for node in cluster.nodes.values():
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+        cluster.start_nodes()
         yield cluster
     finally:
         cluster.stop()
@@ -87,8 +84,10 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
     urls = [n.url for n in grown.nodes.values()]
     with Load(urls, TOKEN) as load, Client(urls, token=TOKEN, retry_s=60.0) as client:
         first = client.add_voter("f1")
-        assert (first.voters, "2 voters survive no more" in first.warning) == (["f1", "v1"], True)
-        assert client.add_voter("f2").voters == ["f1", "f2", "v1"]
+        assert first.voters == ["f1", "v1"]
+        assert first.warning, "two voters tolerate no failure"
+        second = client.add_voter("f2")
+        assert (second.voters, second.warning) == (["f1", "f2", "v1"], "")
         everyone_counts(grown, "f1", "f2", "v1")
         load.goes_on()
 
@@ -105,7 +104,7 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
         lost.start()
         assert lost.process is not None
         assert lost.process.wait(60.0) == 70
-        assert "`ringrift-node voters remove f2`" in lost.log
+        assert "ringrift-node voters remove f2" in lost.log
         before = next(v.log_id for v in client.voters().voters if v.node_id == "f2")
         client.remove_voter("f2")
         lost.start()
@@ -128,7 +127,7 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
 
         # What remains must have a majority that answers.
         other = next(n for n in grown.nodes.values() if n.name in rest and n is not grown.leader())
-        assert client.remove_voter(other.name).warning.startswith("one voter alone")
+        assert client.remove_voter(other.name).warning not in ("", first.warning)
         everyone_counts(grown, grown.leader().name)
         load.goes_on()
     assert not load.failures

@@ -1,7 +1,6 @@
 """What a released version offered is offered, and what it stored opens whole."""
 
 import json
-import subprocess
 import tarfile
 from pathlib import Path
 
@@ -9,10 +8,17 @@ import httpx
 import pytest
 
 from tests.released.interface import lost, metrics, offered
-from tests.released.record import NODE, rows
 from tests.support.cluster import NodeProcess, eventually, free_ports
+from tests.support.preloaded import run_cli
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/interface.json"))
+
+
+def rows(directory):
+    """Return all tables of a stopped node's data directory."""
+    dump = run_cli("state", "dump", "--json", "--data-dir", str(directory))
+    assert dump.returncode == 0, dump.stderr
+    return json.loads(dump.stdout)["tables"]
 
 
 def changed(old, new, where=""):
@@ -73,8 +79,10 @@ def test_every_row_that_a_release_stored_is_there(release, data):
 
 
 def test_a_backup_of_a_release_becomes_a_cluster(data):
-    words = [*NODE, "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"]
-    subprocess.run(words, check=True, capture_output=True)
+    result = run_cli(
+        "restore", str(data / "backup"), "--data-dir", str(data / "anew"), "--cluster", "v1=127.0.0.1:8770"
+    )
+    assert result.returncode == 0, result.stderr
     assert rows(data / "anew")["work"]["real"]["status"] == "completed"
 
 

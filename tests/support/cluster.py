@@ -10,8 +10,9 @@ import ssl
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,6 +23,7 @@ from statemachine import settings as st
 from statemachine.commands import Command, encode_command
 from statemachine.commands.cluster import ChangeSetting
 from statemachine.errors import Rejected
+from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.replica import Proposed
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
@@ -224,18 +226,29 @@ class TestCluster:
 
     def start(self) -> None:
         self.lay_out()
+        self.start_nodes()
+
+    def start_nodes(self) -> None:
+        """Start the nodes that are laid out, and wait until all of them are ready."""
+        # A new cluster is ready a moment before its leader raises the feature level.
+        has_data = any((node.folder / "raft").exists() for node in self.nodes.values())
+        level = 1 if has_data else SUPPORTED_FEATURE_LEVEL
+
+        def is_ready(node: NodeProcess) -> bool:
+            status = node.get("/status")
+            return bool(status["ready"] and status["feature_level"] >= level)
+
         for node in self.nodes.values():
             node.start()
         self.leader()
         for node in self.nodes.values():
-            eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
+            eventually(partial(is_ready, node), f"{node.name} to be ready", 60.0)
 
     def stop(self) -> None:
         for node in self.nodes.values():
             if node.alive:
                 node.kill()
-        for path in self.folder.glob("*/jobs/*/"):
-            _end_job(path)
+        _end_jobs(tuple(str(path) for path in self.folder.glob("*/jobs/*/")))
 
     def leader(self, besides: str = "", timeout_s: float = 60.0) -> NodeProcess:
         """The node that leads, as it says itself."""
@@ -296,18 +309,13 @@ class TestCluster:
         )
 
 
-def _end_job(path: Path) -> None:
-    """Kill what a test's own job left, by the process group its shim wrote down."""
-    for line in _pids_of(path):
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            os.killpg(line, signal.SIGKILL)
-
-
-def _pids_of(path: Path) -> Iterator[int]:
+def _end_jobs(job_dirs: tuple[str, ...]) -> None:
+    """Kill the process groups that still run in these job directories."""
+    if not job_dirs:
+        return
     import psutil
 
     for process in psutil.process_iter(["pid", "environ"]):
-        environ = process.info["environ"] or {}
-        if environ.get("RINGRIFT_JOB_DIR", "").startswith(str(path).rstrip("/")):
-            with contextlib.suppress(psutil.NoSuchProcess, ProcessLookupError):
-                yield os.getpgid(process.info["pid"])
+        if (process.info["environ"] or {}).get("RINGRIFT_JOB_DIR", "").startswith(job_dirs):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(os.getpgid(process.info["pid"]), signal.SIGKILL)

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -18,10 +19,14 @@ IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", __name__]
 class Preloaded:
     """`python -m ringrift_cluster ...` in a session of its own, with the methods of a `subprocess.Popen`."""
 
-    def __init__(self, command: Sequence[str], log: Path, environment: Mapping[str, str]) -> None:
+    def __init__(
+        self, command: Sequence[str], log: Path, environment: Mapping[str, str], errors: Path | None = None
+    ) -> None:
+        """Append the output to `log`, and the standard error to `errors` if that is given."""
         context = multiprocessing.get_context("forkserver")
         context.set_forkserver_preload(IMPORTED)
-        self._process = context.Process(target=_run, args=(list(command), str(log), dict(environment)), daemon=True)
+        arguments = (list(command), str(log), str(errors or log), dict(environment))
+        self._process = context.Process(target=_run, args=arguments, daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -47,12 +52,25 @@ class Preloaded:
         self.send_signal(signal.SIGKILL)
 
 
-def _run(command: Sequence[str], log: str, environment: Mapping[str, str]) -> None:
+def run_cli(*arguments: str, environment: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
+    """Run `ringrift-node` to its end in a process of its own, without the cost of starting an interpreter."""
+    command = [sys.executable, "-m", MODULE, *arguments]
+    with tempfile.TemporaryDirectory() as folder:
+        output, errors = Path(folder, "stdout"), Path(folder, "stderr")
+        process = Preloaded(command, output, os.environ if environment is None else environment, errors)
+        try:
+            code = process.wait(120)
+        finally:
+            process.kill()
+        return subprocess.CompletedProcess(command, code, output.read_text(), errors.read_text())
+
+
+def _run(command: Sequence[str], log: str, errors: str, environment: Mapping[str, str]) -> None:
     os.setsid()
-    for path, flags, numbers in ((os.devnull, os.O_RDONLY, (0,)), (log, os.O_WRONLY | os.O_APPEND, (1, 2))):
-        file = os.open(path, flags)
-        for number in numbers:
-            os.dup2(file, number)
+    append = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    for number, (path, flags) in enumerate(((os.devnull, os.O_RDONLY), (log, append), (errors, append))):
+        file = os.open(path, flags, 0o600)
+        os.dup2(file, number)
         os.close(file)
     os.environ.clear()
     os.environ.update(environment)
