@@ -1,14 +1,22 @@
-"""What a person sees and does on the dashboard."""
+"""Drives the dashboard in a browser. Elements are found by CSS selector, so that tests do not depend on wording."""
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from selenium import webdriver
+from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
 from tests.support.cluster import eventually
+
+T = TypeVar("T")
+DIALOG = "dialog[open]"
+#: Longer than the page caches any response that a test waits for.
+CACHE_MS = 61_000
 
 
 class Page:
@@ -18,41 +26,92 @@ class Page:
     def open(self, url: str) -> None:
         self.browser.get(url)
 
-    def text(self, selector: str = "body") -> str:
-        """The visible text of the first such element; empty while there is none."""
-        return str(self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector))
-
     def run(self, script: str, *arguments: Any) -> Any:
         return self.browser.execute_script(script, *arguments)
 
-    def wait(self, text: str, selector: str = "body", timeout_s: float = 60.0) -> str:
-        """Wait until the element shows the text; returns all of it."""
-        found: list[str] = []
+    def text(self, selector: str = "body") -> str:
+        """Return the visible text of the first matching element, or an empty string if there is none."""
+        return str(self.run("return document.querySelector(arguments[0])?.innerText ?? ''", selector))
 
-        def look() -> bool:
-            found[:] = [self.text(selector)]
-            return text in found[0]
+    def texts(self, selector: str) -> list[str]:
+        return list(self.run("return [...document.querySelectorAll(arguments[0])].map((e) => e.textContent)", selector))
 
+    def count(self, selector: str) -> int:
+        return int(self.run("return document.querySelectorAll(arguments[0]).length", selector))
+
+    def numbers(self, selector: str) -> list[float]:
+        return numbers(self.text(selector))
+
+    def until(self, condition: Callable[[], T | None], description: str) -> T:
+        """Wait for a truthy result; a failure includes the text of the page."""
         try:
-            eventually(look, f"{text!r} in {selector}", timeout_s)
+            return eventually(condition, description, 60.0)
         except AssertionError as error:
-            raise AssertionError(f"{error}; it shows:\n{found[0]}") from None
-        return found[0]
+            raise AssertionError(f"{error}; the page shows:\n{self.text()}") from None
 
-    def click(self, words: str, selector: str = "a, button") -> None:
-        """Click what is called so."""
-        for element in self.browser.find_elements(By.CSS_SELECTOR, selector):
-            if words in element.text and element.is_displayed():
-                element.click()
-                return
-        raise AssertionError(f"nothing is called {words!r} in:\n{self.text()}")
+    def wait(self, text: str, selector: str = "body") -> str:
+        """Wait until the element contains the text, and return its whole text."""
+        return self.until(lambda: shown if text in (shown := self.text(selector)) else None, f"{text!r} in {selector}")
+
+    def wait_for(self, selector: str) -> str:
+        """Wait until a matching element exists, and return its text."""
+        self.until(lambda: self.count(selector), selector)
+        return self.text(selector)
+
+    def wait_until_loaded(self) -> None:
+        """Wait for the footer, which appears with the node's first response."""
+        self.wait_for("#foot a")
+
+    def refresh_until(self, text: str, selector: str) -> str:
+        """Like `wait`, but advance the page's clock and poll the node instead of waiting for the page's timer."""
+
+        def refreshed() -> str | None:
+            if text in (shown := self.text(selector)):
+                return shown
+            script = "const now = Date.now, ms = arguments[0]; Date.now = () => now() + ms"
+            self.run(f"{script}; dispatchEvent(new Event('look'))", CACHE_MS)
+            return None
+
+        return self.until(refreshed, f"{text!r} in {selector}")
+
+    def click(self, selector: str) -> None:
+        """Click the first matching element as soon as it is visible."""
+
+        def clicked() -> bool:
+            try:
+                for element in self.browser.find_elements(By.CSS_SELECTOR, selector):
+                    if element.is_displayed():
+                        element.click()
+                        return True
+            except StaleElementReferenceException:  # the page was redrawn
+                pass
+            return False
+
+        self.until(clicked, f"{selector} to be clickable")
+
+    def follow(self, address: str, within: str = "main") -> None:
+        """Click the first link whose address starts with `address`."""
+        self.click(f'{within} a[href^="{address}"]')
 
     def type(self, selector: str, text: str) -> None:
+        self.wait_for(selector)
         self.browser.find_element(By.CSS_SELECTOR, selector).send_keys(text)
 
     def press(self, key: str) -> None:
         webdriver.ActionChains(self.browser).send_keys(getattr(Keys, key)).perform()
 
-    def complaints(self) -> list[str]:
-        """What the browser wrote to its console since the last look."""
+    def submit(self, reason: str, form: str = "form") -> None:
+        """Submit a form of the dialog with a reason, and wait until the dialog shows the outcome or closes."""
+        self.type(f"{DIALOG} {form} input[name=reason]", reason)
+        before = self.text(DIALOG)
+        self.click(f"{DIALOG} {form} button")
+        self.until(lambda: self.text(DIALOG) != before, "the outcome of the form")
+
+    def console_messages(self) -> list[str]:
+        """Return what the browser has logged since the last call."""
         return [entry["message"] for entry in self.browser.get_log("browser")]
+
+
+def numbers(text: str) -> list[float]:
+    """Extract the numbers that stand alone in a text; the digits in names such as `gpu-1` do not count."""
+    return [float(match.replace(",", "")) for match in re.findall(r"(?<![\w.,-])\d[\d,]*(?:\.\d+)?(?!\w)", text)]

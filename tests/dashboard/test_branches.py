@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ import pytest
 from selenium import webdriver
 
 from ringrift_cluster.api.app import create_app
+from ringrift_cluster.api.context import Services
 from statemachine.schema.branches import BranchStatus
 from tests.dashboard.page import Page
 from tests.support.feeding import Voter, services_of
@@ -40,6 +42,13 @@ def url(fleet: Fleet, browser: webdriver.Chrome, tmp_path: Path) -> Iterator[str
         browser.get("about:blank")
 
 
+@pytest.fixture
+def empty_page(services: Services) -> Iterator[str]:
+    """A document from which scripts can import single modules of the dashboard without loading all of it."""
+    with served(create_app(services)) as url:
+        yield f"{url}/health"
+
+
 def start(url: str, name: str, **more: Any) -> None:
     body = {"parent": GAME, "name": name, "changes": {RATE: 3e-4}, **more}
     httpx.post(f"{url}/branches/start", json=body).raise_for_status()
@@ -47,37 +56,32 @@ def start(url: str, name: str, **more: Any) -> None:
 
 def test_a_branch_is_taken_over_and_back_and_ended_on_the_page(page: Page, url: str, fleet: Fleet) -> None:
     page.open(f"{url}/#branches")
-    page.wait("Each game is learnt in one way", "h1")
+    page.wait("ringrift-node branch start", "#branches")
     start(url, "slow", gpu_hours=40)
     for _ in range(40):
         fleet.turn()
     page.open(f"{url}/?again#branches/{GAME}")
-    page.wait("of slow", "h1")
-    assert "says nothing about the settings" in page.text("#branches")
-    assert "of 40 GPU hours" in page.text("#branches")
+    page.wait("slow", "h1")
+    assert page.run("return document.querySelector('#branches .runs progress').max") == 40
     assert f"{RATE}\t0.0003\t0.004" in page.text(".differs")
     curves = page.run("return document.querySelector('#branches .chart').textContent")
-    assert all(one in curves for one in ("slow", GAME, "GPU hours"))
+    assert all(one in curves for one in ("slow", GAME))
     assert page.run("return document.querySelectorAll('#branches .chart .band').length") == 2
     why = "it was tried"
     for act, status, reason in (
-        ("Take over", BranchStatus.TAKEN_OVER, why),
-        ("Take back", BranchStatus.RUNNING, ""),
-        ("End", BranchStatus.CANCELLED, why),
+        ("take-over", BranchStatus.TAKEN_OVER, why),
+        ("take-back", BranchStatus.RUNNING, ""),
+        ("end", BranchStatus.CANCELLED, why),
     ):
-        page.wait(f"{act} …", "main .actions")
-        page.click(f"{act} …", "main a")
-        page.wait("slow", "dialog[open] form, dialog[open] h2")
-        page.type("dialog input[name=reason]", why)
-        page.click(act, "dialog button:not([aria-label])")
-        page.wait(f"{act}: done", "dialog[open]")
+        page.follow(f"#branch/{act}/{GAME}/slow")
+        page.submit(why)
         assert (fleet.state.branches[SLOW].status, fleet.state.branches[SLOW].reason) == (status, reason)
         page.press("ESCAPE")
-    assert page.complaints() == []
+    assert page.console_messages() == []
 
 
-def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, url: str) -> None:
-    page.open(url)
+def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, empty_page: str) -> None:
+    page.open(empty_page)
     script = """
     const [done] = arguments
     import('./dashboard/chart.js').then(({ HOURS, chart }) => {
@@ -95,8 +99,8 @@ def test_a_population_shows_its_members_and_who_went_on_from_whom(page: Page, ur
     while not fleet.state.populations[f"{GAME}.rates"].rounds:
         fleet.turn()
     page.open(f"{url}/#branches/{GAME}/rates")
-    page.wait("One round of matches", "#branches")
-    assert "learning_rate within 1e-4..1e-2,log" in page.text("#branches")
+    page.wait("1e-4..1e-2,log", "#branches")
+    assert page.count("#branches .part:not(.runs) tbody tr") == 1, "one round"
     assert "rates-3" in page.text("#branches .runs")
 
 
@@ -107,26 +111,27 @@ def test_a_branch_is_no_game_of_its_own_anywhere(page: Page, url: str, fleet: Fl
         fleet.turn()
     assert SLOW in fleet.state.index.champions
     page.open(url)
-    page.wait("games", "h1")
-    assert "three games" in page.text("h1")
+    page.wait_for("#cost table")
+    assert re.search(r"\b(three|3)\b", page.text("h1"), re.IGNORECASE), "the number of games"
     assert SLOW not in page.run("return document.querySelector('#strength > .chart').textContent")
-    assert f"2 branches learn beside {GAME}" in page.text("#strength")
-    assert f"branches of {GAME}" in page.wait("machine time", "#cost")
+    link = f'a[href="#branches/{GAME}"]'
+    assert page.numbers(f"#strength > p {link}") == [2]
+    assert page.count(f"#cost {link}") == 1
     assert SLOW not in page.text("#cost")
-    page.click("2 branches learn beside", "main a")
-    page.wait("Not decided: none of two branches is known to learn better", "h1")
+    page.click(f"#strength > p {link}")
+    page.until(lambda: sorted(page.texts(".branch > div > a > strong")) == ["slow", "slower"], "both branches")
     page.open(f"{url}/?games#games")
     page.wait(GAME, "#games .choices")
     assert SLOW not in page.text("#games .choices")
     page.open(f"{url}/?game#config/{GAME}")
-    page.wait("2 branches learn beside it", "#config")
+    page.wait("2", f"#config {link}")
     page.open(f"{url}/?branch#config/{SLOW}")
-    page.wait(f"A branch of {GAME}", "#config")
+    page.wait(GAME, f"#config {link}")
 
 
-def test_who_names_no_game_plays_none_of_a_branch(page: Page, url: str) -> None:
+def test_who_names_no_game_plays_none_of_a_branch(page: Page, empty_page: str) -> None:
     """A branch has totals from its start, and its game only once it has learnt something."""
-    page.open(url)
+    page.open(empty_page)
     script = """
     const [done] = arguments
     Promise.all([import('./dashboard/reads.js'), import('./dashboard/play.js')]).then(([{ seen }, { play }]) => {
@@ -141,8 +146,8 @@ def test_who_names_no_game_plays_none_of_a_branch(page: Page, url: str) -> None:
     assert page.browser.execute_async_script(script) == ["b"]
 
 
-def test_the_heading_says_no_more_than_is_known(page: Page, url: str) -> None:
-    page.open(url)
+def test_the_heading_says_no_more_than_is_known(page: Page, empty_page: str) -> None:
+    page.open(empty_page)
     script = """
     const [branches, done] = arguments
     import('./dashboard/branches.js').then(({ answer }) => done([answer(branches, '')].flat().join('')))
@@ -155,26 +160,20 @@ def test_the_heading_says_no_more_than_is_known(page: Page, url: str) -> None:
         ]
         return str(page.browser.execute_async_script(script, rows))
 
-    champion = ("champions", "better", 300, "g3 of x is stronger than g2: +400 Elo (300 to 500). One run of each says.")
-    fast = ("settings", "better", 35, '"fast" learns better than its parent: +130 Elo (35 to 225; 3 runs of each).')
-    faster = ("settings", "better", 50, '"faster" learns better than its parent: +99 Elo (50 to 149; 5 runs of each).')
-    worse = ("settings", "worse", -90, '"slow" learns worse than its parent: -60 Elo (-90 to -30; 5 runs of each).')
-    open_ = (
-        "settings",
-        "undecided",
-        -55,
-        "Not decided: +40 Elo (-55 to 135; 3 runs of each). 5 runs would find 90 Elo.",
-    )
-    assert heading() == "Each game is learnt in one way"
-    assert heading(champion) == "g3 of x is stronger than g2: +400 Elo (300 to 500)"
-    assert heading(open_) == "Not decided: +40 Elo (-55 to 135; 3 runs of each)"
-    assert heading(champion, open_).startswith("Not decided: none of two branches"), "one run decides nothing"
-    assert heading(worse, fast, faster).startswith('"faster" learns better than its parent: +99 Elo')
-    assert heading(worse, worse) == "None of two branches learns better than its parent"
+    champion = ("champions", "better", 300, "champion (+400). More.")
+    fast = ("settings", "better", 35, "fast (+130).")
+    faster = ("settings", "better", 50, "faster (+99).")
+    worse = ("settings", "worse", -90, "slow (-60).")
+    undecided = ("settings", "undecided", -55, "unclear (+40). More.")
+    assert heading(champion) == "champion (+400)"
+    assert heading(undecided) == "unclear (+40)"
+    assert heading(worse, fast, faster) == "faster (+99)", "the highest lower bound wins"
+    assert heading(champion, undecided) == heading(undecided, undecided), "one run decides nothing"
+    assert len({heading(), heading(undecided, undecided), heading(worse, worse)}) == 3
 
 
-def test_branches_stand_with_their_game_whatever_they_are_called(page: Page, url: str) -> None:
-    page.open(url)
+def test_branches_stand_with_their_game_whatever_they_are_called(page: Page, empty_page: str) -> None:
+    page.open(empty_page)
     script = """
     const [rows, branches, done] = arguments
     import('./dashboard/families.js').then(({ beside, byGame }) => done([

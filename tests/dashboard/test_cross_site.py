@@ -100,7 +100,7 @@ def untouched(node: NodeProcess) -> bool:
     )
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", REBOUND])
+@pytest.mark.parametrize("host", ["127.0.0.1", REBOUND, pytest.param("localhost", marks=pytest.mark.long("fuzz"))])
 def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page: Page, node: NodeProcess) -> None:
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse("<title>free games</title>"))])
     with served(site) as url:
@@ -110,26 +110,21 @@ def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page:
     assert untouched(node)
 
 
-@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+@pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("fuzz"))])
 def test_a_link_leads_to_the_dashboard_which_works(host: str, page: Page, node: NodeProcess) -> None:
     address = node.url.replace("127.0.0.1", host)
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse(f"{NO_ICON}<a href='{address}'>the cluster</a>"))])
     with served(site) as url:
         page.open(url)
-        page.click("the cluster")
-        page.wait("v1 leads", "#foot")
-    page.click("Queue", "nav a")
-    page.wait("Pause", "main")
-    page.click("Pause", "main a")
-    page.wait("nothing is placed", "dialog[open]")
-    page.type("dialog input[name=reason]", "power work")
-    page.press("ENTER")
-    page.wait("The cluster is paused", "dialog[open]")
+        page.click("a")
+        page.wait("v1", "#foot")
+    page.follow("#queue", "nav")
+    page.follow("#pause")
+    page.submit("power work")
     assert node.get("/status")["paused"]
-    page.type("dialog input[name=reason]", "it is done")
-    page.click("Resume", "dialog button")
-    page.wait("Pause the cluster", "dialog[open]")
-    assert page.complaints() == []
+    page.submit("finished")
+    assert not node.get("/status")["paused"]
+    assert page.console_messages() == []
 
 
 def test_behind_a_proxy_that_hides_its_name_the_page_works_or_says_what_to_set(page: Page, node: NodeProcess) -> None:
@@ -143,7 +138,7 @@ def test_behind_a_proxy_that_hides_its_name_the_page_works_or_says_what_to_set(p
 
     with served(Starlette(routes=[Route("/{path:path}", passed_on)])) as url:
         page.open(url)
-        page.wait("v1 leads", "#foot")
+        page.wait("v1", "#foot")
         address = url.replace("127.0.0.1", REBOUND)
         page.open(address)
         page.wait(f"--server-names {address.removeprefix('http://')}", "main")

@@ -14,7 +14,7 @@ from ringrift_cluster.api.context import Services
 from statemachine.commands.peers import DrainPeer, JoinPeer
 from statemachine.commands.work import AddWork
 from statemachine.types import PeerFacts
-from tests.dashboard.page import Page
+from tests.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
@@ -82,21 +82,15 @@ def shown(page: Page, url: str, view: str) -> None:
     page.run("location.hash = arguments[0]", f"#{view}")
     word = view.partition("/")[0]
     dialog = word in ("work", "job", "drain", "test", "cup", "pause")
-    page.wait(" ", "dialog[open] .body" if dialog else f"#{word} h1")
-    if dialog:
-        return
-    for _ in range(600):
-        if "Asking this node" not in page.text("main h1"):
-            return
-        page.browser.execute_async_script("setTimeout(arguments[0], 50)")
-    raise AssertionError(f"{view} shows nothing")
+    # A view that is still loading has a heading and nothing else.
+    page.wait_for(f"{DIALOG} .body > *" if dialog else f"#{word}.view > :nth-child(2)")
 
 
 def test_every_view_works_below_a_path_on_a_phone_and_with_any_names(
     page: Page, url: str, outside: list[str], phone: None
 ) -> None:
     page.open(url)
-    page.wait("leads", "#foot")
+    page.wait_until_loaded()
     found = {}
     for view in VIEWS:
         shown(page, url, view)
@@ -113,10 +107,9 @@ def test_every_view_works_below_a_path_on_a_phone_and_with_any_names(
 
 def test_an_order_and_a_download_work_below_a_path(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}#pause")
-    page.wait("nothing is placed", "dialog[open]")
-    page.type("dialog input[name=reason]", "power work")
+    page.type(f"{DIALOG} input[name=reason]", "power work")
     page.press("ENTER")
-    page.wait("Nothing is placed: power work", "dialog[open]")
+    page.wait("power work", DIALOG)
     assert replica.machine.state.cluster.paused
     status = """
     const [digest, done] = arguments

@@ -19,18 +19,17 @@ def test_the_page_names_the_new_leader_who_is_silent_and_what_to_do(page: Page, 
         seen = cluster.nodes["f1"]
         assert seen.get("/metrics/history")["step"] > 0, "a voter answers for it"
         page.open(seen.url)
-        page.wait(f"{old.name} leads", "#foot")
+        page.wait(f" {old.name} ", "#foot")
         old.kill()
         new = cluster.leader(besides=old.name)
-        page.wait(f"{new.name} leads", "#foot")
+        page.refresh_until(f" {new.name} ", "#foot")
         new.kill()
-        shown = page.wait("No leader since", "#standstill")
-        assert old.name in shown
-        assert new.name in shown, "the silent ones are named"
-        assert "1 more voter is enough" in shown
+        page.refresh_until("ringrift-node raft recover", "#standstill")
+        assert {name for name in ("v1", "v2", "v3") if name in page.text("#standstill h1")} == {old.name, new.name}
+        assert page.numbers("#standstill .steps") == [1], "the number of voters that the quorum lacks"
         assert page.run("return getComputedStyle(document.querySelector('main')).opacity") == "0.5"
         seen.kill()
-        page.wait("f1 does not answer since", "#standstill")
-        assert page.run("return [...document.querySelectorAll('#standstill a')].map((a) => a.textContent)")
+        page.refresh_until("f1", "#standstill h1")
+        assert page.count("#standstill a"), "links to other nodes"
     finally:
         cluster.stop()

@@ -11,7 +11,7 @@ from executors.engines.positions import Position
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.api.context import Services
 from statemachine.commands.artifacts import RegisterArtifact
-from tests.dashboard.page import Page
+from tests.dashboard.page import Page, numbers
 from tests.ringrift_cluster.api.conftest import CONFIG
 from tests.support.memory_replica import MemoryReplica
 from tests.support.served import served
@@ -23,6 +23,7 @@ SQUARES = (
 )
 HEXAGONS = (Position(board=(" a.", ".A3", "4. "), grid="hex", player=4, move=((1, 0), (0, 2))), Position(board=("4",)))
 TEXT = (Position(board=("<b>two</b> pairs",), grid="text"),)
+FILE = f"#games/{CONFIG}/{'ab' * 32}"
 GAMES = {1: TEXT, 2: HEXAGONS, 3: SQUARES}
 
 
@@ -30,7 +31,7 @@ GAMES = {1: TEXT, 2: HEXAGONS, 3: SQUARES}
 def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
     async def read_game(digest: str, number: int, within_s: float) -> tuple[Position, ...]:
         if number not in GAMES:
-            raise NotShown("its program printed no positions")
+            raise NotShown("broken-viewer")
         return GAMES[number]
 
     services.files.read_game = read_game
@@ -40,44 +41,46 @@ def url(services: Services, replica: MemoryReplica) -> Iterator[str]:
 
 
 def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> None:
-    address = f"{url}/#games/{CONFIG}/{'ab' * 32}"
+    address = f"{url}/{FILE}"
     page.open(f"{address}/3")
-    page.wait("Player 1 won in 2 moves", "h1")
-    assert page.text(".turn") == "Player 2 plays b2"
+    page.wait("b2", ".turn")
+    assert page.numbers("h1") == [1, 2], "the winner and the number of moves"
+    assert page.numbers(".turn") == [2]
     assert "90%" in page.text(".game")
     assert "75 %" in page.text(".expected")
     page.press("ARROW_RIGHT")
-    page.wait("move 2 of 2", ".steps-of-game")
+    assert page.numbers(".steps-of-game") == [2, 2]
     assert "K" in page.text(".game")
     page.press("END")
-    page.wait("Player 1 won", ".turn")
+    assert page.numbers(".turn") == [1], "the winner"
     assert page.run("return document.querySelectorAll('.board .mark').length") == 3
     page.press("ARROW_RIGHT")
     page.press("ARROW_LEFT")
-    page.wait("move 2 of 2", ".steps-of-game")
-    page.click("Game before")
-    page.wait("Player 4 plays", ".turn")
+    assert page.numbers(".steps-of-game") == [2, 2]
+    page.follow(f"{FILE}/2")
+    page.wait("4", ".turn")
     assert page.run(
         "return [document.querySelectorAll('.board .cell').length, document.querySelectorAll('.move').length]"
     ) == [7, 2]
-    page.click("Game before")
+    page.follow(f"{FILE}/1")
     page.wait("<b>two</b> pairs", ".lines")
     page.open(f"{address}/4")
-    page.wait("game 4 cannot be shown: its program printed no positions", ".game")
+    page.wait("broken-viewer", ".game .bad")
+    assert page.numbers(".game .bad") == [4]
 
 
 def test_games_of_a_file_are_listed_by_length_and_by_how_far_the_winner_was_behind(page: Page, url: str) -> None:
-    page.open(f"{url}/#games/{CONFIG}/{'ab' * 32}/3")
-    page.wait("Player 1 won in 2 moves", "h1")
-    page.click("longest")
-    shown = page.wait("Of 3 games that were read", "#order").splitlines()
-    assert [line for line in shown if "move" in line] == ["2 moves", "1 move", "0 moves"]
-    page.click("most turned")
-    assert "the winner was at 25 %" in page.wait("Player 1 won (3)", "#order")
-    page.click("Player 1 won (3)", "#order a")
-    page.wait("Player 1 won in 2 moves", "h1")
+    page.open(f"{url}/{FILE}/1")
+    page.click("#order button:nth-child(2)")  # longest first
+    page.until(lambda: page.count("#order li") == 3, "all games to be read")
+    assert [numbers(text) for text in page.texts("#order li .dim")] == [[2], [1], [0]]
+    page.click("#order button:nth-child(3)")  # the winner's lowest expected score first
+    assert page.numbers("#order li .dim") == [25]
+    page.click("#order a")
+    page.wait("b2", ".turn")
 
 
 def test_a_config_without_kept_games_says_so(page: Page, url: str) -> None:
     page.open(f"{url}/#games/square8_2p")
-    page.wait("No file of games of square8_2p is kept", "main")
+    page.wait("square8_2p", "#games > p:not(.dim)")
+    assert not page.count(".game")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from click.testing import CliRunner
 
 from executors.machine.gpu.health import Telemetry
@@ -32,7 +34,7 @@ def test_the_memory_that_each_job_takes_is_told(page: Page, services: Services, 
     ]
     with served(create_app(services)) as url:
         page.open(f"{url}/#node/{here}")
-        page.wait("12.0 GiB of 24.0 GiB", "#node")
-        page.wait("training hex8_2p takes 10.0 GiB", "#node")
+        row = page.wait("10.0 GiB", "#node tbody tr")
+        assert re.search(r"12\.0 GiB.*24\.0 GiB.*training.*hex8_2p.*10\.0 GiB", row, re.DOTALL), row
         done = CliRunner().invoke(app, ["why", here], env={"RINGRIFT_API": url, "COLUMNS": "200"})
-    assert "GPU 0 L4: 12.0 GiB of 24.0 GiB taken: big.1 10.0 GiB, others 2.0 GiB" in done.output
+    assert re.search(r"L4.*12\.0 GiB.*24\.0 GiB.*big\.1.*10\.0 GiB.* 2\.0 GiB", done.output), done.output

@@ -16,12 +16,13 @@ def test_all_jobs_are_counted_and_the_first_page_waits_for_no_slow_answer(page: 
     voter.adopt(grown(Size(nodes=300, configs=12, models=60, matches=240, waiting=0, busy=1)))
     with served(create_app(services_of(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
         page.open(url)
-        page.wait("1,200 of 1,200 GPUs work", "#at-work")
+        page.until(lambda: page.numbers("#at-work h2") == [1_200, 1_200], "all GPUs to be counted")
         asked = page.run("return performance.getEntriesByType('resource').map((one) => one.name)")
         assert not [one for one in asked if "pipeline" in one], "champions are there"
         games = page.run("return [...document.querySelectorAll('.small-charts h3 a')].map((one) => one.textContent)")
         assert games == [f"board{n}_2p" for n in range(12)], "in the order of their numbers"
         page.open(f"{url}/?queue#queue")
-        assert "and 1,000 more" in page.wait("1,200 run", "#jobs")
+        page.wait("1,200", "#jobs h2")
+        assert page.numbers("#jobs .more") == [1_000]
         assert page.run("return document.querySelectorAll('#jobs tbody tr').length") == 200
         page.browser.get("about:blank")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -14,7 +15,7 @@ from statemachine.commands.jobs import CompleteJob, ReportJob
 from statemachine.commands.matches import RecordMatch
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Input, Output
-from tests.dashboard.page import Page
+from tests.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CHAMPION, CONFIG, DIGEST
 from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
@@ -62,89 +63,71 @@ def reasons(replica: MemoryReplica, kind: str) -> list[str]:
     return [str(one.detail) for one in replica.live_state().events.values() if one.kind == kind]
 
 
-def answer(page: Page, button: str, reason: str) -> None:
-    """Give the reason that a button of the dialog asks for."""
-    find = "[...document.querySelectorAll('dialog form')].find((one) => one.innerText.includes(arguments[0]))"
-    page.run(f"{find}.elements.reason.value = arguments[1]", button, reason)
-    page.click(button, "dialog form button")
-
-
 def test_a_model_tells_where_it_comes_from_and_how_it_played(page: Page, url: str) -> None:
     page.open(f"{url}/#model/{CONFIG}/g2")
-    assert "± " in page.wait(f"{CONFIG} g2: ", "h1")
+    assert "± " in page.wait("g2", "#model h1")
     row = page.text("#matches")
     assert "42–0–18" in row
-    assert "Elo, between +" in row
-    assert page.complaints() == []
-    page.click("g1", "#matches a")
-    page.wait(f"{CONFIG} g1: ", "h1")
+    assert len(page.numbers("#matches tbody td:last-child")) == 3, "the Elo difference and its interval"
+    assert page.console_messages() == []
+    page.follow(f"#model/{CHAMPION}", "#matches")
+    page.wait("g1", "#model h1")
     assert "18–0–42" in page.text("#matches")
     page.open(f"{url}/?3#model/{CONFIG}/g4")
-    page.wait(f"{CONFIG} g4 is not rated yet", "h1")
+    assert "±" not in page.wait("g4", "#model h1")
     shown = page.text("#origin")
-    for text in (
-        "g2\ng3\ng4",
-        "learning_rate 0.0005, its parent had 0.001",
-        "1,500 games in 1 file",
-        "trained on\ngpu-1",
-        "machine time\n15 s",
-        "3.9 MiB, on gpu-1",
-    ):
-        assert text in shown, text
+    assert page.texts("#origin .line-of-models li") == ["g2", "g3", "g4"]
+    for pattern in (r"learning_rate.*0\.0005.*0\.001", "1,500", "^gpu-1", "^15 s$", r"3\.9 MiB.*gpu-1"):
+        assert re.search(pattern, shown, re.MULTILINE), pattern
     page.open(f"{url}/?again#model/{CONFIG}/g77")
-    page.wait("no model of hex8_2p is called 'g77'", "main .bad")
+    page.wait("g77", "main .bad")
 
 
 def test_a_model_is_kept_and_made_the_champion_and_the_reasons_are_kept(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
     page.open(f"{url}/#model/{DIGEST}")
-    page.wait(f"{CONFIG} g2", "h1")
-    page.click("Keep it", "main a")
-    page.wait("kept no longer than others", "dialog[open]")
-    answer(page, "Keep it", "it is in the paper")
-    page.wait("Keep it no longer", "dialog[open]")
+    page.follow("#keep/")
+    page.submit("published")
     assert replica.machine.state.models[DIGEST].kept
-    assert "it is in the paper" in reasons(replica, "ModelKept")[0]
+    assert "published" in reasons(replica, "ModelKept")[0]
     page.press("ESCAPE")
-    page.click("Make it the champion", "main a")
-    page.wait("It takes the place", "dialog[open]")
-    answer(page, "Make it the champion", "wins in the arena")
-    page.wait("is the champion of", "dialog[open]")
+    page.follow("#promote/")
+    page.submit("arena-winner")
     assert replica.machine.state.index.champions[CONFIG] == DIGEST
     page.press("ESCAPE")
-    page.wait("Champion since", "main")
+    page.wait("arena-winner", "#model")
+    assert not page.count('a[href^="#promote/"]')
 
 
 def test_tests_are_started_with_a_reason_and_tell_their_state_in_words(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
     page.open(f"{url}/#model/{DIGEST}")
-    page.wait(f"{CONFIG} g2", "h1")
-    page.click("Test", "main .actions a")
-    page.wait("Which of two is stronger?", "dialog[open]")
-    answer(page, "Compare them", "is search worth it?")
-    shown = page.wait("No game of 250 is over yet", "dialog[open]")
-    assert "is search worth it?" in shown
+    page.follow("#test/")
+    page.submit("is search worth it?", "form:has([name=opponent])")
+    page.wait("is search worth it?", DIALOG)
+    assert page.numbers(f"{DIALOG} .lead") == [250], "the planned games"
     (plan,) = replica.machine.state.plans.values()
     assert plan.spec.note == "is search worth it?"
     page.press("ESCAPE")
-    page.wait("g2 against g1", "#trials")
-    page.click("Test", "main .actions a")
-    page.wait("Should it be champion?", "dialog[open]")
-    answer(page, "Test it", "after the fix")
+    assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
+    page.follow("#test/")
+    page.submit("after the fix", "form:has([name=mode])")
     eventually(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the model's page")
     eventually(lambda: any("after the fix" in one for one in reasons(replica, "OperatorActed")), "the event")
 
 
 def test_a_tournament_is_started_from_the_page_of_a_game(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait("Tournament", "main")
-    page.click("Tournament", "main a")
-    page.wait("Players are generations", "dialog[open]")
+    page.follow("#cup/")
+    page.wait_for(f"{DIALOG} [name=players]")
     page.run("document.querySelector('dialog [name=players]').value = 'g77, random'")
-    answer(page, "Start it", "who is best?")
-    page.wait("no player of hex8_2p is called 'g77'", "dialog[open]")
+    page.submit("who is best?")
+    page.wait("g77", f"{DIALOG} .said")
+    assert not replica.machine.state.plans
+    page.run("document.querySelector('dialog form').reset()")
     page.run("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")
-    answer(page, "Start it", "who is best?")
-    assert "who is best?" in page.wait("0 of 3 matches are over", "dialog[open]")
+    page.submit("who is best?")
+    page.wait("who is best?", f"{DIALOG} .lead")
+    assert page.numbers(f"{DIALOG} .lead") == [0, 3], "finished matches and all matches"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from hashlib import sha256
+from itertools import product
 from pathlib import Path
 
 import httpx
@@ -19,7 +20,7 @@ from statemachine.commands.peers import DrainPeer
 from statemachine.commands.tokens import CreateToken
 from statemachine.commands.work import AddWork, PlaceWork
 from statemachine.types import Evidence, Scope
-from tests.dashboard.page import Page
+from tests.dashboard.page import DIALOG, Page
 from tests.ringrift_cluster.api.conftest import CONFIG, train
 from tests.support.cluster import eventually
 from tests.support.memory_replica import MemoryReplica
@@ -54,25 +55,23 @@ def test_the_first_page_says_whether_it_gets_stronger_and_what_it_costs(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
     page.open(url)
-    page.wait("no model is rated yet", "h1")
+    unrated = page.wait(CONFIG, "h1")
     promote(replica, 2, "a2" * 32)
-    page.open(f"{url}/?again")
-    page.wait("hex8_2p has a first model, and no better one yet", "h1")
     promote(replica, 3, "a3" * 32)
-    page.open(url)
-    page.wait("hex8_2p got stronger in the last", "h1")
-    assert "hex8_2p g2 against g1" in page.wait("is being played", "#tests")
-    assert "of machine time" in page.text("#cost")
-    assert "0 of 1 GPU works" in page.text("#at-work")
+    page.open(f"{url}/?again")
+    assert page.wait(CONFIG, "h1") != unrated
+    assert {CONFIG, "g2", "g1"} <= set(page.wait_for("#tests li p").split())
+    assert CONFIG in page.text("#cost table")
+    assert page.numbers("#at-work h2") == [0, 1]
     page.run("document.querySelector('.chart svg').focus()")
     page.press("ARROW_LEFT")
     assert "hex8_2p 1," in page.text(".reading"), "the values are there for the keyboard"
-    page.wait("a leads", "#foot")
-    assert page.complaints() == []
+    page.wait_until_loaded()
+    assert page.console_messages() == []
 
 
 def test_a_chart_says_that_there_is_no_value_marks_one_and_draws_ten_thousand_as_fast(page: Page, url: str) -> None:
-    page.open(url)
+    page.open(f"{url}/health")  # any document can import the module
     script = """
     const [count, done] = arguments
     import('./dashboard/chart.js').then(({ chart }) => {
@@ -95,28 +94,29 @@ def test_a_chart_says_that_there_is_no_value_marks_one_and_draws_ten_thousand_as
 def test_a_silent_machine_is_named_with_the_next_step(page: Page, url: str, replica: MemoryReplica) -> None:
     replica.tick(60_000)
     page.open(url)
-    assert "start its node again" in page.wait("gpu-1 is silent since", "#needs")
-    assert "1 of them on silent machines" in page.text("#at-work")
+    assert "ringrift-node fleet update --restart" in page.wait("gpu-1", "#needs")
+    assert page.numbers("#at-work > .dim") == [1], "the GPU of the silent machine"
 
 
 def test_an_address_of_nothing_is_told_and_the_page_goes_on(page: Page, url: str) -> None:
-    for number, address in enumerate(("config/%", "config/nothing", "node/%E0%A4%A")):
-        page.open(f"{url}/?{number}#{address}")
-        page.wait("no ", "main .bad")
-    page.click("Queue", "nav a")
+    for view, name in (("config", "%"), ("config", "nothing"), ("node", "%E0%A4%A")):
+        page.open(f"{url}/#{view}/{name}")
+        page.wait(name, f"#{view} h1")
+        assert page.text("main .bad")
+    page.follow("#queue", "nav")
     page.wait("sp-9", "#queue")
 
 
 def test_the_last_page_shows_the_queue_the_jobs_and_the_events(page: Page, url: str) -> None:
     page.open(url)
-    page.click("Queue", "nav a")
+    page.follow("#queue", "nav")
     page.wait("sp-9", "#queue")
     assert "sp-0.1" in page.text("#jobs")
     assert "running" in page.text("#gauntlets")
-    assert "model promoted" in page.text("#events")
-    page.click("Machines", "nav a")
+    assert page.count('#events .good + a[href^="#model/"]'), "the promotion"
+    page.follow("#machines", "nav")
     page.wait("gpu-1", "#machines")
-    assert page.complaints() == []
+    assert page.console_messages() == []
 
 
 def test_what_happens_is_shown_without_a_reload(page: Page, url: str) -> None:
@@ -124,18 +124,19 @@ def test_what_happens_is_shown_without_a_reload(page: Page, url: str) -> None:
     page.wait("sp-9", "#queue")
     httpx.post(f"{url}/work/add", json={"work_type": "selfplay", "work_id": "made-just-now"}).raise_for_status()
     httpx.post(f"{url}/admin/pause", json={"paused": True, "reason": "power work"}).raise_for_status()
-    page.wait("need you", "#controls")
-    page.wait("made-just-now", "#queue", 30)
-    page.click("need you", "#controls a")
-    page.wait("The cluster is paused: power work", "#needs")
+    # This test alone waits for the page's own timer.
+    page.wait_for("#controls .needed")
+    page.refresh_until("made-just-now", "#queue")
+    page.click("#controls .needed")
+    page.wait("power work", "#needs")
 
 
 def test_what_has_started_waits_no_longer_on_the_page(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
-    page.wait("sp-9 waits: ", "#queue", 30)
+    page.wait("sp-9", "#queue .reason")
     replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
-    page.wait("sp-9.1", "#jobs", 30)
-    assert "sp-9 waits" not in page.text("#queue")
+    page.refresh_until("sp-9.1", "#jobs")
+    assert "sp-9" not in page.text("#queue .reason")
 
 
 def test_things_are_explained_in_a_dialog_that_the_keyboard_opens_and_closes(page: Page, url: str) -> None:
@@ -143,31 +144,29 @@ def test_things_are_explained_in_a_dialog_that_the_keyboard_opens_and_closes(pag
     page.wait("sp-9", "#queue")
     page.run("document.querySelector('#queue a[href=\"#work/sp-9\"]').focus()")
     page.press("ENTER")
-    page.wait("Priority", "dialog[open]")
+    page.wait("sp-9", f"{DIALOG} h2")
     page.press("ESCAPE")
     assert page.run("return document.querySelector('dialog[open]')") is None
     assert page.run("return document.activeElement.textContent") == "sp-9"
     page.open(f"{url}/#job/sp-0.1")
-    page.wait("No log", "dialog[open]")
+    assert page.wait_for(f"{DIALOG} .empty"), "why there is no log"
 
 
-@pytest.mark.parametrize(
-    "closing", ["dialog.querySelector('header button').click()", "dialog.click()", "dialog.requestClose()"]
-)
-@pytest.mark.parametrize(("address", "words"), [("#job/sp-0.1", "No log"), ("#work/sp-9", "Priority")])
-def test_a_dialog_opens_right_after_one_was_closed(
-    page: Page, url: str, closing: str, address: str, words: str
-) -> None:
-    page.open(f"{url}/#work/sp-9")
-    page.wait("Priority", "dialog[open]")
-    script = f"""
-    const [address, done] = arguments, dialog = document.querySelector('dialog')
-    dialog.addEventListener('close', () => done(location.hash))
-    {closing}
-    location.hash = address
-    """
-    assert page.browser.execute_async_script(script, address) == address
-    page.wait(words, "dialog[open]")
+def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None:
+    page.open(url)
+    page.wait_until_loaded()
+    closings = ("dialog.querySelector('header button').click()", "dialog.click()", "dialog.requestClose()")
+    for closing, address in product(closings, ("#job/sp-0.1", "#work/sp-9")):
+        page.run("location.hash = '#work/sp-9'")
+        page.wait("sp-9", f"{DIALOG} h2")
+        script = f"""
+        const [address, done] = arguments, dialog = document.querySelector('dialog')
+        dialog.addEventListener('close', () => done(location.hash), {{ once: true }})
+        {closing}
+        location.hash = address
+        """
+        assert page.browser.execute_async_script(script, address) == address
+        page.wait(address.partition("/")[2], f"{DIALOG} h2")
 
 
 def test_a_log_grows_while_it_is_shown(page: Page, url: str, tmp_path: Path) -> None:
@@ -191,7 +190,7 @@ def test_text_of_users_stays_text(page: Page, url: str, replica: MemoryReplica) 
     page.open(f"{url}/#queue")
     page.wait("<img", "#queue")
     page.open(f"{url}/#work/sp-m")
-    page.wait(MARKUP, "dialog[open]")
+    page.wait(MARKUP, DIALOG)
     assert page.run("return document.querySelectorAll('img, b').length") == 0
     assert "owned" not in page.browser.title
 
@@ -201,26 +200,22 @@ def test_a_machine_says_why_it_idles_and_is_drained_and_put_back_with_a_reason(
 ) -> None:
     page.open(f"{url}/#machines")
     page.wait("gpu-1", "#machines")
-    page.click("gpu-1", "#machines a")
-    page.wait("1 of 1 GPU of gpu-1 is idle", "h1")
-    assert "gpu-1 is idle, and " in page.text(".lead")
+    page.follow("#node/gpu-1")
+    page.wait("gpu-1", "#node .lead")
+    assert page.numbers("h1") == [1, 1], "idle GPUs and all GPUs"
     replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
-    page.wait("sp-9.1", "#node")
-    assert "slot 0" in page.run("return document.querySelector('.timeline').textContent")
-    page.click("Drain", "main a")
-    page.wait("It gets no new jobs until", "dialog[open]")
-    page.type("dialog input[name=reason]", "new disk")
-    page.click("Drain", "dialog button")
-    page.wait("It gets no new jobs: new disk", "dialog[open]")
+    page.refresh_until("sp-9.1", "#node")
+    assert page.count(".timeline .bar")
+    page.follow("#drain/gpu-1")
+    page.submit("new disk")
+    page.wait("new disk", DIALOG)
     assert replica.machine.state.peers["gpu-1"].draining
-    page.type("dialog input[name=reason]", "it is in")
-    page.click("Put back", "dialog button")
-    page.wait("until it is put back", "dialog[open]")
+    page.submit("disk replaced")
     page.press("ESCAPE")
-    page.wait("Drain", "#node")
+    page.until(lambda: "new disk" not in page.text("#node"), "the machine to be shown as undrained")
     assert not replica.machine.state.peers["gpu-1"].draining
     events = replica.live_state().events.values()
-    assert [one.detail["reason"] for one in events if one.kind == "PeerUndrained"] == ["it is in"]
+    assert [one.detail["reason"] for one in events if one.kind == "PeerUndrained"] == ["disk replaced"]
 
 
 def test_a_game_shows_its_generations_with_verdicts_and_gives_the_net_of_its_champion(
@@ -232,14 +227,11 @@ def test_a_game_shows_its_generations_with_verdicts_and_gives_the_net_of_its_cha
     promote(replica, 2, "a2" * 32)
     promote(replica, 3, digest)
     services.files.blobs.add(net)
-    page.open(url)
-    page.wait("hex8_2p got stronger", "h1")
     page.open(f"{url}/#config/{CONFIG}")
-    page.wait("hex8_2p: 1,821 ± ", "h1")
-    rows = page.text("#config table").splitlines()
-    assert next(row for row in rows if "champion" in row).startswith("g4")
+    page.wait("1,821 ± ", "h1")
+    assert page.text("#config tr:has(.champion) a") == "g4"
     page.run("URL.createObjectURL = (blob) => { blob.text().then((text) => { window.got = text }); return '#config' }")
-    page.click("Download the champion")
+    page.click("#config .actions > button")
     eventually(lambda: page.run("return window.got") == net.decode(), "the file")
 
 
@@ -251,34 +243,32 @@ def test_a_token_is_asked_for_and_what_it_may_not_do_is_not_offered(
     services.__post_init__()
     with served(create_app(services)) as url:
         page.open(url)
-        page.wait("Token", "dialog[open]")
-        page.type("dialog input", "wrong")
+        page.wait_for('#standstill a[href="#token"]')
+        page.type(f"{DIALOG} input[name=secret]", "wrong")
         page.press("ENTER")
-        page.wait("This node asks for a token", "#standstill")
-        page.wait("Token", "dialog[open]")
+        page.wait_for(f"{DIALOG} .body > button")  # the dialog is back, and offers to forget the refused token
         page.press("ESCAPE")
-        page.click("Enter a token")
-        page.wait("Token", "dialog[open]")
-        page.type("dialog input", "read-only-secret")
+        page.follow("#token", "#standstill")
+        page.type(f"{DIALOG} input[name=secret]", "read-only-secret")
         page.press("ENTER")
-        page.wait("a leads", "#foot")
-        assert "looker (read)" in page.wait("looker", "#controls")
-        page.click("Queue", "nav a")
+        page.wait_until_loaded()
+        assert "read" in page.wait("looker", "#controls")
+        page.follow("#queue", "nav")
         page.wait("sp-9", "#queue")
-        assert "Pause" not in page.text("main")
+        assert not page.count('a[href="#pause"]')
         assert page.run("return [Object.values(sessionStorage).length, localStorage.getItem('ringrift-token')]") == [
             1,
             None,
         ]
         page.open(f"{url}/#node/gpu-1")
-        page.wait("1 of 1 GPU of gpu-1 is idle", "h1")
-        assert "Drain" not in page.text("main")
+        page.wait("gpu-1", "#node h1")
+        assert not page.count('a[href^="#drain/"]')
 
 
 @pytest.mark.usefixtures("newest")
 def test_tournaments_tests_and_searches_appear_once_there_are_some(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
-    page.wait("a leads", "#foot")
+    page.wait_until_loaded()
     assert page.text("#experiments") == ""
     bodies = {
         "tournament/start": {"tournament_id": "cup", "config": CONFIG, "players": "champion,heuristic,random"},
@@ -291,30 +281,23 @@ def test_tournaments_tests_and_searches_appear_once_there_are_some(page: Page, u
     page.open(f"{url}/?again#queue")
     shown = page.wait("weights", "#experiments")
     assert "deeper" not in shown
-    assert "against random" in shown
-    page.click("cup", "#experiments a")
-    assert "heuristic" in page.wait("1 of 3 matches are over", "dialog[open]")
+    assert "random" in page.text('#experiments a[href="#abtest/deeper"]')
+    page.follow("#tournament/cup")
+    page.wait("heuristic", f"{DIALOG} table")
+    assert page.numbers(f"{DIALOG} .lead") == [1, 3], "finished matches and all matches"
 
 
 def test_the_cluster_is_paused_with_a_reason_and_resumed(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
-    page.wait("Pause", "main")
-    page.click("Pause", "main a")
-    page.wait("nothing is placed", "dialog[open]")
-    page.type("dialog input[name=reason]", "power work")
-    page.press("ENTER")
-    page.wait("The cluster is paused", "dialog[open]")
+    page.follow("#pause")
+    page.submit("power work")
     assert replica.machine.state.cluster.pause_reason == "power work"
-    page.type("dialog input[name=reason]", "it is done")
-    page.click("Resume", "dialog button")
-    page.wait("Pause the cluster", "dialog[open]")
+    page.submit("finished")
     assert not replica.machine.state.cluster.paused
 
 
 def test_an_item_is_cancelled_with_a_reason(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#work/sp-9")
-    page.wait("Cancel", "dialog[open]")
-    page.type("dialog input[name=reason]", "superseded")
-    page.click("Cancel", "dialog button")
+    page.submit("superseded")
     page.wait("cancelled", "dialog dl")
     assert replica.machine.state.work["sp-9"].reason == "superseded"

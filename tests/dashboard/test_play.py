@@ -64,46 +64,47 @@ def pieces(page: Page) -> int:
     return int(page.run("return document.querySelectorAll('.board .mark').length"))
 
 
+def wait_for_turn(page: Page, piece_count: int) -> list[float]:
+    """Wait until the user is to move on a board with so many pieces, and return the numbers of the status line."""
+    page.until(lambda: pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces")
+    return page.numbers(".turn")
+
+
 def test_a_game_is_played_with_the_keyboard_alone(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}")
-    page.wait("Your move", "h1")
+    wait_for_turn(page, 0)
     page.press("ARROW_RIGHT")
     page.press("ARROW_UP")
-    page.wait("Enter plays 1", ".turn")
+    assert page.numbers(".turn") == [1], "the move under the cursor"
     page.press("ENTER")
-    page.wait("player 2 played 0", ".turn")
-    assert pieces(page) == 2
+    assert wait_for_turn(page, 2)[:2] == [2, 0], "the opponent and its move"
     page.press("BACKSPACE")
-    page.wait("Your move", "h1")
-    assert pieces(page) == 0
-    for played in (2, 4, 6):
+    for piece_count in (0, 2, 4):
+        wait_for_turn(page, piece_count)
         page.press("ENTER")
-        eventually(lambda played=played: pieces(page) == played, f"{played} pieces")  # type: ignore[misc]
-    assert page.text("h1") == "g1 won"
-    assert page.complaints() == []
+    eventually(lambda: pieces(page) == 6, "the end of the game")
+    assert "g1" in page.text("h1"), "the winner"
+    assert page.console_messages() == []
 
 
 def test_a_piece_moves_from_cell_to_cell_and_another_player_may_begin(page: Page, url: str) -> None:
     page.open(f"{url}/#games/{CONFIG}")
     page.open(f"{url}/#play/{CONFIG}/g1")
-    page.wait("Your move", "h1")
-    page.click("New game as player 2")
-    page.wait("player 1 played 0", ".turn")
-    page.browser.find_elements("css selector", ".hit")[0].click()
-    page.wait("player 1 played 2", ".turn")
-    assert pieces(page) == 3
-    page.click("Show what it would play")
+    wait_for_turn(page, 0)
+    page.click(".game .choices button:last-child")  # a new game as player 2
+    assert wait_for_turn(page, 1)[:2] == [1, 0]
+    page.click(".hit")
+    assert wait_for_turn(page, 3)[:2] == [1, 2]
+    page.click(".game button[aria-pressed]")  # hints
     page.wait("100%", ".game")
-    # Its own piece is picked first, then where it goes.
-    page.browser.find_elements("css selector", ".hit")[0].click()
-    page.browser.find_elements("css selector", ".hit")[0].click()
-    page.wait("player 1 played 1", ".turn")
-    assert pieces(page) == 4
-    page.click("Take back")
-    page.wait("Your move", "h1")
-    assert pieces(page) == 3
+    # The first click picks the user's own piece, and the second its destination.
+    page.click(".hit")
+    page.click(".hit")
+    assert wait_for_turn(page, 4)[:2] == [1, 1]
+    page.click(".game .choices button:first-child")  # undo
+    wait_for_turn(page, 3)
 
 
 def test_a_model_that_is_not_there_is_named(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}/g77")
-    page.wait("no model", "main")
+    page.wait("g77", "main .bad")
