@@ -24,6 +24,8 @@ _BODIES = "ringrift_cluster.api.types"
 
 #: Modules that moved as a whole. The old name is the same module object, so `import *` and assignments work too.
 MOVED = {
+    "executors.jobs.positions": "executors.engines.positions",
+    "executors.jobs.turns": "executors.engines.protocol",
     "executors.workloads.boards": "executors.workloads.games.boards",
     "executors.workloads.compiled": "executors.workloads.nn.compiled",
     "executors.workloads.compiled_stem": "executors.workloads.nn.compiled_stem",

@@ -48,7 +48,9 @@ from ringrift_cluster.protocol.tokens import NewToken
 from ringrift_cluster.protocol.tournaments import MatchGames, NewTournament
 from ringrift_cluster.protocol.trials import Try
 from ringrift_cluster.protocol.work import NewInput, NewWork, PendingPage, WorkFilter
+from statemachine.commands.orphans import RegisterOrphan
 from statemachine.replica import Consistency
+from statemachine.schema.models import Cost, Derivation, ModelStatus, Source, Window
 from statemachine.settings import Machine, Rented
 from statemachine.settings.projects import ProjectVersion
 from statemachine.types import JobProgress, MatchResult, Needs, Output, Scope, Tally
@@ -62,7 +64,9 @@ __all__ = [
     "ClientError",
     "Conflict",
     "Consistency",
+    "Cost",
     "CostQuery",
+    "Derivation",
     "GauntletFilter",
     "GauntletRun",
     "Invalid",
@@ -75,6 +79,7 @@ __all__ = [
     "MatchResult",
     "ModelFilter",
     "ModelQuery",
+    "ModelStatus",
     "Needs",
     "NewAbTest",
     "NewInput",
@@ -95,12 +100,14 @@ __all__ = [
     "Range",
     "RankingQuery",
     "Refused",
+    "RegisterOrphan",
     "Remaking",
     "Rented",
     "Scope",
     "SearchFilter",
     "SearchReport",
     "SearchStart",
+    "Source",
     "SshTournamentQuery",
     "SshTournamentRun",
     "Tally",
@@ -110,5 +117,6 @@ __all__ = [
     "Unavailable",
     "Unreachable",
     "View",
+    "Window",
     "WorkFilter",
 ]

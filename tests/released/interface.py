@@ -40,6 +40,7 @@ from ringrift_cluster.connections.limits import Connections
 from ringrift_cluster.node.lifecycle import LoopMonitor
 from ringrift_cluster.node.local_agent import LocalAgent
 from ringrift_cluster.security.tls import Tls
+from statemachine.old_names import MOVED
 from statemachine.settings import codec as settings_codec
 from statemachine.types import Gpu
 from tests.ringrift_cluster.api.conftest import DirectHeartbeats, populate
@@ -160,8 +161,10 @@ def variables() -> list[str]:
 
 
 def workloads() -> list[str]:
-    """The modules of the built-in workloads."""
-    return sorted(module.name for module in pkgutil.iter_modules(executors.workloads.__path__))
+    """The importable modules of the built-in workloads, including the released names of those that have moved."""
+    names = {module.name for module in pkgutil.iter_modules(executors.workloads.__path__)}
+    prefix = "executors.workloads."
+    return sorted(names | {name.removeprefix(prefix) for name in MOVED if name.startswith(prefix)})
 
 
 def offered() -> dict[str, Any]:

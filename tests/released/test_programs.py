@@ -15,9 +15,10 @@ from tests.support.cluster import TestCluster
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/program.py"))
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    cluster = TestCluster(tmp_path_factory.mktemp("node"), voters=1, followers=0)
+@pytest.fixture
+def node(tmp_path):
+    """Each program expects an empty cluster."""
+    cluster = TestCluster(tmp_path, voters=1, followers=0)
     try:
         cluster.start()
         yield cluster.leader()
