@@ -235,4 +235,5 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
     voters = operator.own.voters.read_text(encoding="utf-8").strip()
     operator.run("fleet", "install", operator.place("b", "b"), "--cluster", voters, "--accept-new")
     *updates, _ = operator.run_json("fleet", "update", "--to", str(path), "--restart", "--only", "c")
-    assert {update["name"]: update["outcome"] for update in updates}["c"] == UpdateOutcome.STARTED
+    expected = UpdateOutcome.STARTED if "c" in names else UpdateOutcome.UPDATED
+    assert {update["name"]: update["outcome"] for update in updates}["c"] == expected
