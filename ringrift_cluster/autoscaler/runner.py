@@ -21,9 +21,9 @@ from msgspec.structs import replace
 
 from ringrift_cluster.autoscaler.costs import join_ms
 from ringrift_cluster.autoscaler.instances import Destroy, DrainNode, Gone, Present, ProviderCall, Step, Write
-from ringrift_cluster.autoscaler.plan import Known, ProviderView, ScalingPlan, plan
 from ringrift_cluster.autoscaler.policy import Offer, ScalingDecision
 from ringrift_cluster.autoscaler.provider import Provider, ProviderFailed, SoldOut, Wanted
+from ringrift_cluster.autoscaler.reconcile import Known, ProviderView, ScalingPlan, plan
 from ringrift_cluster.fleet.inventory import PREFIX
 from ringrift_cluster.security.secret_text import fresh_secret, hash_of
 from ringrift_cluster.supervise import TaskReport

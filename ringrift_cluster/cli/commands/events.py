@@ -10,7 +10,8 @@ from typing import Annotated
 import click
 
 from ringrift_cluster.cli.core.command import Option
-from ringrift_cluster.cli.core.context import CliCall, OfConfig, seconds
+from ringrift_cluster.cli.core.context import CliCall, OfConfig
+from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.cli.render.format import one_line, pairs, short, span
 from ringrift_cluster.cli.render.output import emit_json, print_text
 from statemachine.schema.cluster import Event

@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, Limit, OfConfig, Reason, fail, seconds
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Printable, Table

@@ -19,8 +19,8 @@ from ringrift_cluster.cli.core.context import (
     Node,
     Reason,
     fail,
-    seconds,
 )
+from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.output import outcome_line, print_text
 from ringrift_cluster.cli.render.table import Cells

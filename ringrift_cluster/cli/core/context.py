@@ -383,14 +383,3 @@ def secured(api: str) -> str:
     if api == DEFAULT_API:
         return api.replace("http:", "https:")
     return ",".join(one if "://" in one else f"https://{one.strip()}" for one in api.split(",") if one.strip())
-
-
-_UNITS = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
-
-
-def seconds(text: str, option: str = "--deadline") -> float:
-    """Read `90`, `90s`, `10m`, `2h` or `1d`. Exits with a sentence when it is something else."""
-    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?)\s*([smhd]?)", text.strip())
-    if found is None:
-        raise fail(f"{option} {text!r} is no span; write 90s, 10m or 2h.", EXIT_USAGE)
-    return float(found[1]) * _UNITS[found[2]]

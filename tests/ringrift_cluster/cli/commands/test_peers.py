@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ringrift_cluster.api import examples
 from ringrift_cluster.cli.commands.peers import OVERDUE_S, STALLED_S, DrainProgress, watch_drain
-from ringrift_cluster.cli.core.context import seconds
+from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.client import Client, Problem, Unavailable
 from ringrift_cluster.protocol.peers import PeerView, Removal
 from statemachine.artifacts.last_copies import LastCopies

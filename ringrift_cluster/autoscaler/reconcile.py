@@ -1,4 +1,4 @@
-"""One look of autoscaling: what the log, the provider's list and the leader's memory lead to. Pure."""
+"""Computes one round of autoscaling from the state, the provider's instance list and the leader's memory."""
 
 from __future__ import annotations
 
