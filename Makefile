@@ -30,13 +30,19 @@ SEED ?= 1
 FROM ?= 8facab5
 ARGS ?=
 EXAMPLES ?= 100
-# What needs neither torch nor a cluster of processes.
-QUICK := tests/statemachine tests/executors --ignore=tests/executors/workloads \
+# Tests that need neither torch nor a cluster of processes.
+IN_PROCESS := tests/statemachine tests/executors --ignore=tests/executors/workloads \
 	$(addprefix tests/ringrift_cluster/,api cli client replication relay raft config security)
+# The areas that most changes touch and that finish in seconds.
+QUICK := tests/statemachine tests/snapshots tests/test_architecture.py \
+	$(addprefix tests/ringrift_cluster/,api/routes client config scheduler)
+# Runs the tests marked long(TARGET), which make test leaves out. With ARGS, the caller wants one particular run.
+LONG_TESTS = $(if $(ARGS),,$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --long $@)
 
-.PHONY: demo test checks suite coverage lint state constraints lowest fleet scripts simulate simulate-proof nemesis nat chaos voters upgrade pythons old-python macos fuzz bench clean help
+.PHONY: demo test quick snapshots checks suite coverage lint state constraints lowest fleet scripts simulate \
+	simulate-proof nemesis nat chaos voters upgrade pythons old-python macos fuzz learning bench clean help
 
-help: ## say what there is
+help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /	/'
 
 $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
@@ -60,7 +66,14 @@ demo: $(DEMO) ## start a cluster on this machine and watch it learn (ARGS="--unt
 	@echo "== ringrift-node demo $(ARGS)"
 	@$(BIN)/ringrift-node demo $(ARGS)
 
-test: checks suite ## everything that guards a change, in under 15 minutes on 2 cores
+test: checks suite ## linters, types and the whole test suite, as in CI
+
+quick: $(STAMP) ## ruff and the fastest tests, for everyday use
+	$(BIN)/ruff check .
+	$(BIN)/python -m pytest -n 2 --dist loadfile -q -m 'not many_cases' $(QUICK)
+
+snapshots: $(STAMP) ## regenerate the snapshots of messages and help texts
+	$(BIN)/python -m pytest -q tests/snapshots --snapshot-update
 
 checks: $(STAMP)
 	@$(MAKE) --no-print-directory --jobs 2 $(if $(filter output-sync,$(.FEATURES)),--output-sync) lint state
@@ -97,19 +110,21 @@ constraints: ## take the newest versions that pyproject.toml allows and write th
 	mv .venv-newest/constraints.txt constraints.txt
 	rm -rf .venv-newest
 
-lowest: $(STAMP) ## the quick suites with the lowest versions that pyproject.toml allows, in .venv-lowest
+lowest: $(STAMP) ## the in-process tests with the lowest versions that pyproject.toml allows, in .venv-lowest
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest
 	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]'
-	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(QUICK)
+	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
 
 fleet: $(STAMP) ## what 34 unlike GPUs do in 12 hours, in seconds of virtual time (ARGS="--hours 24 --fleet FILE --seed 2"; long run: "--days 60")
 	@$(BIN)/python -m tests.fleet $(ARGS)
+	$(LONG_TESTS)
 
 scripts: $(STAMP) ## the shipped templates against a RingRift checkout: CHECKOUT=/opt/ringrift/ai-service SCRIPTS_PYTHON=its/python
 	$(BIN)/python -m tests.checkout $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
 
 simulate: $(STAMP) ## the whole cluster under virtual time and faults: SEEDS=1000 FIRST_SEED=0 JOBS=2
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
+	$(LONG_TESTS)
 
 simulate-proof: $(STAMP) ## switch off one correction of pysyncobj after the other: the first seed that misses it
 	$(BIN)/python -m tests.simulation --proof --seeds $(SEEDS) --first-seed 1
@@ -122,9 +137,10 @@ nat: $(STAMP) ## followers that nobody can dial, in network namespaces (root), u
 
 chaos: $(STAMP) ## 500 jobs on 4 agents while agents, keepers, programs and voters are killed: SEED=1 ARGS="--jobs 500"
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
+	$(LONG_TESTS)
 
 voters: $(STAMP) ## voters of real processes restarted, replaced, removed and moved to TLS under load, three minutes
-	RINGRIFT_TEST_LONG=1 $(BIN)/python -m pytest -q tests/cluster/test_voters.py tests/cluster/test_to_tls.py
+	$(BIN)/python -m pytest -q --long voters tests/cluster
 
 upgrade: $(STAMP) ## a cluster of an earlier commit upgraded, put back and upgraded again while it works, five minutes: FROM=9335fff
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # which only the commands of earlier releases need
@@ -134,19 +150,23 @@ pythons: $(STAMP) ## a node and jobs on conda-forge's oldest and newest Python a
 	$(BIN)/python -m tests.interpreters $(ARGS)
 
 macos: $(STAMP) ## the tests of the commands with the Linux-only calls removed
-	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/adoption
+	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects
 
 old-python: $(STAMP) ## fleet install on a machine that has only Python 3.10; downloads: PYTHON310=/usr/bin/python3.10
-	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q tests/cluster/test_old_python.py
+	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long old-python tests/cluster/test_old_python.py
 
-fuzz: $(STAMP) ## hostile requests and connections, longer than make test: EXAMPLES=100
+fuzz: $(STAMP) ## hostile requests and connections, and the exhaustive variants of property tests: EXAMPLES=100
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
-		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py \
-		tests/cluster/test_crowd.py
+		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
+	$(LONG_TESTS)
+
+learning: $(STAMP) ## trial runs of the shipped self-play templates in their remaining engine modes
+	$(LONG_TESTS)
 
 bench: $(STAMP) $(VENV)/.bench ## ours, etcd and PostgreSQL in one sitting, ten minutes (ARGS="etcd propose" for parts)
 	$(BIN)/python -m tests.bench $(ARGS)
+	$(LONG_TESTS)
 
 $(VENV)/.bench: pyproject.toml constraints.txt
 	-$(PIP) -c constraints.txt -e '.[bench]'
