@@ -17,8 +17,8 @@ from executors.storage.bucket_contents import BucketContents
 from statemachine.commands.artifacts import AddHolder, ForgetArtifact, ReleaseHolder
 from statemachine.replica import on_behalf
 from tests.executors.memory import eventually
-from tests.ringrift_cluster.mentions import naming
 from tests.support import s3
+from tests.support.messages import naming
 from tests.support.stores import Behind, Node, Site, looked_after, site
 
 RULES = '{"collect_ms": 50, "manifest_age_ms": 100, "push_after_ms": 3600000, "store_audit_ms": 50}'

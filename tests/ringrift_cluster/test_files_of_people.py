@@ -18,7 +18,7 @@ from ringrift_cluster.cli.core.context import read_text
 from ringrift_cluster.config.members import SettingsError, read_secret
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.security.secret_text import clean_secret
-from tests.ringrift_cluster.mentions import mentions
+from tests.support.messages import mentions
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 SECRET = "0123456789abcdef0123"

@@ -7,7 +7,7 @@ from dataclasses import replace
 from statemachine.replica import STALE_VIEW_MS, Configuration, why_no_leader
 from statemachine.types import VoterInfo
 from tests.support.memory_replica import MemoryReplica
-from tests.support.message_values import numbers_in
+from tests.support.messages import integers_in
 
 
 def test_a_read_only_or_lagging_replica_says_that_its_node_should_be_given_nothing() -> None:
@@ -41,5 +41,5 @@ def test_a_configuration_knows_its_voters_and_their_majority() -> None:
 def test_why_there_is_no_leader_names_the_voters_that_are_silent():
     voters = ["v-a", "v-b", "v-c"]
     lost, electing = why_no_leader(voters, {"v-a"}), why_no_leader(voters, {"v-a", "v-b"})
-    assert ([voter for voter in voters if voter in lost], numbers_in(lost)) == (["v-b", "v-c"], [2, 3])
+    assert ([voter for voter in voters if voter in lost], integers_in(lost)) == (["v-b", "v-c"], [2, 3])
     assert [voter for voter in voters if voter in electing] == ["v-a", "v-b"]

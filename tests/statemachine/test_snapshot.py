@@ -23,7 +23,7 @@ from statemachine.machine import StateMachine
 from statemachine.schema import KEYS
 from statemachine.snapshot_format import MAGIC, Header, SnapshotDamaged
 from statemachine.types import Dimension, Format, Scope, VoterInfo
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     Cluster,
     bound,

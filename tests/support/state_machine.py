@@ -35,7 +35,7 @@ from statemachine.types import Beat as Heartbeat
 from statemachine.types import Gpu, Input, MatchResult, Output, PeerFacts, Tally
 from statemachine.work import project_versions
 from statemachine.work.eligibility import item_obstacle, peer_obstacle
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 
 CONFIG = "square8_2p"
 TEMPLATE = "run"

@@ -26,7 +26,7 @@ from statemachine.commands.cluster import ConfigureVoters, RaiseFeatureLevel
 from statemachine.commands.peers import DrainPeer, LeavePeer, RemovePeer
 from statemachine.settings import Artifacts, Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import VoterInfo
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import Cluster, bound, digest_of, given, item, node, setting
 
 MACHINE = Machine(provider_id="i-1", rented=Rented("small", 5, 1))

@@ -13,7 +13,7 @@ from statemachine.commands.cluster import ConfigureVoters, PauseCluster, RaiseFe
 from statemachine.commands.peers import RemovePeer
 from statemachine.settings import Autoscaling, Machine, Rental, Rentals, Rented
 from statemachine.types import Needs, VoterInfo
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import Cluster, digest_of, given, item, node, setting, template
 
 CPU = Offer("cpu", 5, facts_of(4, 16))

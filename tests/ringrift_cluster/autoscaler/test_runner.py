@@ -25,7 +25,7 @@ from statemachine.commands.work import CancelWork
 from statemachine.settings import Autoscaling, Machine, Rented
 from statemachine.types import Beat
 from tests.support.memory_replica import MemoryReplica
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import item, node, setting, template
 
 MINUTE_MS = 60_000

@@ -25,7 +25,7 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import MatchResult, Tally
 from tests.ringrift_cluster.cli.calls import UPGRADED, runner
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 root = app
 

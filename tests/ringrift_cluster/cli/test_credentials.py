@@ -17,7 +17,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import secured
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 
 

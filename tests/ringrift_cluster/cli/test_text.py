@@ -31,7 +31,7 @@ from statemachine.commands.jobs import FailJob
 from statemachine.commands.work import AddWork, ClaimWork
 from statemachine.replica import NoLeader
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 
 #: as long as several pieces of an answer, with letters of one to four bytes and a byte that is no letter

@@ -13,7 +13,7 @@ from ringrift_cluster.compat.variables import ignored_variables
 from ringrift_cluster.config.derived_config import NodeConfig, from_shell, node_config, resolve
 from ringrift_cluster.config.members import SettingsError, parse_member, read_secret, store_id
 from ringrift_cluster.config.node_settings import Role, Settings, load
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 
 THREE = "n1=127.0.0.1:9001,n2=127.0.0.1:9011,n3=127.0.0.1:9021"
 REMOTE = "a=10.0.0.1,b=10.0.0.2,c=10.0.0.3"

@@ -22,7 +22,7 @@ from ringrift_cluster.demo.cluster import PORTS_PER_NODE, DemoError, DemoPlan, N
 from ringrift_cluster.demo.session import _Session
 from ringrift_cluster.demo.view import Json, Rate, Snapshot, chart, gains, screen, summary
 from tests.support.cluster import eventually, free_block
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
 
 

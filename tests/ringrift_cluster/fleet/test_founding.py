@@ -13,7 +13,7 @@ from ringrift_cluster.fleet.founding import founding_voters
 from ringrift_cluster.fleet.install import Order, why_not
 from ringrift_cluster.fleet.on_machine import listening_place
 from ringrift_cluster.fleet.wheel import Wheel
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from executors.text.files import BadText
 from ringrift_cluster.fleet import hosts_file
 from ringrift_cluster.fleet.hosts_file import BadHosts
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 
 FILE = """
 p2p_voters: [cpu-1]

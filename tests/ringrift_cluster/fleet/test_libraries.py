@@ -22,7 +22,7 @@ from executors.machine.torch_builds import TORCH_VERSION
 from ringrift_cluster.fleet import libraries, private_python, wheel
 from ringrift_cluster.fleet.libraries import PINS_FILE, VirtualEnvironment
 from ringrift_cluster.fleet.node_service import ServiceFailed
-from tests.support.mentioned_words import raises_with
+from tests.support.messages import raises_with
 from tests.support.nvidia_smi import simulate_nvidia_smi
 
 FAKE_TORCH = """

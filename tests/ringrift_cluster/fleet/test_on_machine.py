@@ -17,7 +17,7 @@ from ringrift_cluster.fleet import node_service, on_machine, wheel
 from ringrift_cluster.fleet.on_machine import Installation, Service, ServiceFailed
 from ringrift_cluster.fleet.wheel import NoWheel, Wheel
 from tests.support.libraries import lend_libraries
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 
 wheel_of = cache(wheel.of_this_code)
 

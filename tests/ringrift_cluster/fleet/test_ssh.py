@@ -16,7 +16,7 @@ import pytest
 from ringrift_cluster.fleet import ssh
 from ringrift_cluster.fleet.ssh import Access, MachineFailed, Shell
 from statemachine.settings import Machine
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 from tests.support.sshd import Sshd, latin_1, missing
 
 

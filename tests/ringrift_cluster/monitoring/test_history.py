@@ -26,7 +26,7 @@ from statemachine.query_results import Ranking
 from statemachine.types import Beat, MachineLoad, PeerFacts
 from tests.ringrift_cluster.api.conftest import orders, replica, services  # noqa: F401 - fixtures
 from tests.support.memory_replica import MemoryReplica
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import Cluster
 
 NOW_MIN = 30_000_000

@@ -14,7 +14,7 @@ from statemachine.commands.peers import DrainPeer, RecordHeartbeats
 from statemachine.commands.work import CancelWork
 from statemachine.query_results import Alarm
 from statemachine.types import Beat, Input, Needs
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

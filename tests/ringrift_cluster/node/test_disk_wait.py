@@ -16,8 +16,8 @@ from ringrift_cluster.config.members import NODE_ID_FILE
 from ringrift_cluster.config.node_settings import load
 from ringrift_cluster.node import disk_wait, process
 from ringrift_cluster.node.lifecycle import EXIT_SETUP
-from tests.ringrift_cluster.mentions import mentions
 from tests.support.cluster import eventually, free_ports
+from tests.support.messages import mentions
 
 BEGUN_ANEW = 99
 

@@ -13,8 +13,8 @@ from ringrift_cluster.replication.server import FeedApp
 from statemachine.commands import encode_command
 from statemachine.commands.cluster import PauseCluster
 from statemachine.entries import encode_entry
-from tests.ringrift_cluster.mentions import mentions
 from tests.support.feeding import Network, Voter
+from tests.support.messages import mentions
 
 PAUSE = encode_command(PauseCluster(paused=True))
 RESUME = encode_command(PauseCluster(paused=False))

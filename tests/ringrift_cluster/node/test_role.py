@@ -12,8 +12,8 @@ from ringrift_cluster.node.role import LearnerLog
 from ringrift_cluster.raft.data_dir import DataDir
 from ringrift_cluster.raft.errors import DiskFailed
 from statemachine.replica import ChangeRefused
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import free_ports
+from tests.support.messages import naming
 
 
 async def test_one_that_stopped_by_itself_is_begun_again_or_says_why_not(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 from tests.executors import sticks
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 from tests.support.served import served
 
 PROGRAMS = {

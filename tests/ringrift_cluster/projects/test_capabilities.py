@@ -13,7 +13,7 @@ from ringrift_cluster.projects import manifest
 from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials, fitted, measure
 from ringrift_cluster.projects.sizing import ProgramSpeed, choose
 from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 #: an engine with options of its own and four verbs; a match of equal players is won by who begins
 ENGINE = """

@@ -10,7 +10,7 @@ import pytest
 
 from ringrift_cluster.projects import checkout_files
 from ringrift_cluster.projects.manifest import BadProject
-from tests.support.mentioned_words import raises_with
+from tests.support.messages import raises_with
 
 
 def git(folder: Path, *words: str) -> str:

@@ -12,7 +12,7 @@ from ringrift_cluster.projects.manifest import BadProject, Build
 from ringrift_cluster.projects.stage_trials import StageResult, try_stages
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 
 BUILD = """
 [build]

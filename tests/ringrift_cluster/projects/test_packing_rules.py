@@ -23,7 +23,7 @@ from ringrift_cluster.projects.manifest import BadProject
 from ringrift_cluster.security.secret_text import PREFIX
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
-from tests.support.mentioned_words import raises_with
+from tests.support.messages import raises_with
 
 PEM, Format = serialization.Encoding.PEM, serialization.PrivateFormat
 PRIVATE = ed25519.Ed25519PrivateKey.from_private_bytes(bytes(range(32)))

@@ -23,8 +23,8 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.replica import ChangeRefused, Configuration, NoLeader
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
+from tests.support.messages import mentions, naming
 
 
 def voters(*names: str, **logs: str) -> tuple[VoterInfo, ...]:

@@ -25,8 +25,8 @@ from ringrift_cluster.raft.verify import verify
 from statemachine.commands import encode_command
 from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded
+from tests.support.messages import naming
 
 LIMITS = RaftLimits(snapshot_entries=10, tail_entries=4)
 LAST = 36

@@ -9,9 +9,9 @@ from ringrift_cluster.raft import snapshots
 from ringrift_cluster.raft.errors import DiskFailed, JournalDamaged
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, RequestVote, Vote
 from statemachine.replica import Proposed
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
 from tests.simulation.disk import Disk
+from tests.support.messages import naming
 
 
 class TestAcksAndVotesWaitForTheDisk:

@@ -21,8 +21,8 @@ from statemachine.commands.work import AddWork
 from statemachine.entries import encode_entry
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import freeze, header
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import entries
+from tests.support.messages import mentions, naming
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 
 from ringrift_cluster.raft.errors import DiskLost, MembersContradict
 from ringrift_cluster.raft.messages import AppendEntries, AppendReply, Hello, PreVote, RequestVote, Vote, Welcome
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import VOTERS, Guarded, Stock, entries
 from tests.simulation.disk import Disk
+from tests.support.messages import naming
 
 
 def hello(

@@ -12,8 +12,8 @@ from ringrift_cluster.raft.options import RaftLimits, VoterConfig
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.replica import ChangeRefused, NoLeader
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import FAST, SECRET, Loopback, add, free_ports, until
+from tests.support.messages import naming
 
 
 class Growing(Loopback):

@@ -11,9 +11,9 @@ from statemachine.commands.work import AddWork
 from statemachine.errors import Done, Halt
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Busy, Consistency, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, Stale
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.loopback import add
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries
+from tests.support.messages import naming
 
 
 class TestAnExceptionWhileApplying:

@@ -14,8 +14,8 @@ from ringrift_cluster.raft.messages import AppendEntries
 from ringrift_cluster.raft.options import RaftLimits, RaftTiming
 from ringrift_cluster.raft.pysyncobj_adapter import VoterSyncObj, private_syncobj, sync_obj_settings
 from statemachine.errors import Halt
-from tests.ringrift_cluster.mentions import naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock
+from tests.support.messages import naming
 
 
 @pytest.mark.parametrize("name", pysyncobj_adapter.ATTRIBUTES)

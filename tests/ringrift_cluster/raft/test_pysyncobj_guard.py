@@ -13,8 +13,8 @@ from statemachine.commands import encode_command
 from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.commands.work import AddWork
 from statemachine.replica import Proposed, TooLarge
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.single_voter import Guarded, Stock, entries, entry
+from tests.support.messages import mentions, naming
 
 
 class TestARepeatedAppendRemovesNothing:

@@ -16,9 +16,9 @@ from ringrift_cluster.raft.snapshots import load
 from ringrift_cluster.raft.verify import verify
 from ringrift_cluster.raft.voter_replica import RaftReplica
 from statemachine.types import VoterInfo
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.loopback import Loopback, add, until
 from tests.ringrift_cluster.raft.test_membership_change import Growing
+from tests.support.messages import mentions, naming
 
 B = VoterInfo("b", "x:1")
 

@@ -26,8 +26,8 @@ from statemachine.errors import Done
 from statemachine.machine import HANDLERS, StateMachine
 from statemachine.replica import Consistency, Halted, NoLeader, ReplicaError, Stale
 from statemachine.types import PeerFacts
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.ringrift_cluster.raft.loopback import Loopback, add, free_ports, until
+from tests.support.messages import mentions, naming
 
 
 async def test_commands_are_committed_at_any_voter_and_seen_at_all(tmp_path):

@@ -7,8 +7,8 @@ import logging
 import pytest
 
 from ringrift_cluster.raft.status import PATIENCE_S, QuorumLog
-from tests.ringrift_cluster.mentions import mentions
 from tests.support.memory_replica import MemoryReplica
+from tests.support.messages import mentions
 
 LATE_S = PATIENCE_S + 1
 

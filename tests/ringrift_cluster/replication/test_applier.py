@@ -18,9 +18,9 @@ from statemachine.machine import StateMachine
 from statemachine.replica import Consistency, Halted, ReadOnly, Stale
 from statemachine.snapshot_format import freeze, header, read_header, write
 from statemachine.types import Beat
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.support.feeding import Cluster
 from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
+from tests.support.messages import mentions, naming
 
 
 def _flipped(data: bytes, at: int) -> bytes:

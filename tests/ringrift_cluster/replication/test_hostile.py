@@ -23,7 +23,7 @@ from ringrift_cluster.connections.voters import MAX_ANSWER_BYTES
 from ringrift_cluster.replication import protocol, voter_client
 from ringrift_cluster.replication.voter_client import PositionRefused, ReceivedBatch, VoterClient, VoterFailed
 from statemachine import replica as rp
-from tests.ringrift_cluster.mentions import naming
+from tests.support.messages import naming
 
 DEEP = b"\x91" * 60_000 + b"\xc0"
 DEEP_JSON = b"[" * 60_000 + b"]" * 60_000

@@ -12,9 +12,9 @@ from ringrift_cluster.replication.server import FeedApp
 from statemachine.errors import Done
 from statemachine.replica import Consistency, NoLeader, OutcomeUnknown, ReadOnly, Stale, on_behalf
 from statemachine.types import Beat
-from tests.ringrift_cluster.mentions import mentions, naming
 from tests.support.feeding import Cluster
 from tests.support.following import DEADLINE_S, caught_up, config, eventually, following, item
+from tests.support.messages import mentions, naming
 
 
 async def test_what_a_proposal_answered_can_be_read_at_once(tmp_path: Path) -> None:

@@ -17,9 +17,9 @@ from statemachine.commands.cluster import ConfigureVoters
 from statemachine.commands.tokens import CreateToken, RevokeToken
 from statemachine.replica import NoLeader, Proposed
 from statemachine.types import Scope, VoterInfo
-from tests.ringrift_cluster.mentions import mentions
 from tests.support.feeding import Cluster
 from tests.support.following import caught_up, eventually, following, item
+from tests.support.messages import mentions
 
 
 async def test_a_follower_starts_from_a_snapshot_and_streams_what_comes_after(tmp_path: Path) -> None:

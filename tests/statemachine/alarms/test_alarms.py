@@ -13,7 +13,7 @@ from statemachine.evaluation.gauntlets import watch_of
 from statemachine.query_results import Alarm
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Step, Training
 from statemachine.types import Evidence
-from tests.support.message_values import mentions, numbers_in
+from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     CONFIG,
     bound,
@@ -64,7 +64,7 @@ def test_nodes_that_are_there_and_take_no_work_are_an_alarm_with_their_reasons()
     cluster = given(*(node(name, not_ready="low disk") for name in "abcd"), node("e"))
     (alarm,) = alarms(cluster.state)
     assert (alarm.kind, alarm.count) == ("not_ready", 4)
-    assert (alarm.sentence.count("low disk"), numbers_in(alarm.sentence)) == (3, [4, 1])
+    assert (alarm.sentence.count("low disk"), integers_in(alarm.sentence)) == (3, [4, 1])
 
 
 def test_a_node_that_takes_work_again_or_is_gone_is_none() -> None:

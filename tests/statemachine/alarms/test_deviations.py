@@ -15,7 +15,7 @@ from statemachine.commands.gauntlets import StartGauntlet
 from statemachine.commands.matches import RecordMatch, VoidNodeMatches
 from statemachine.state import State
 from statemachine.types import MatchResult, Tally
-from tests.support.message_values import words_in
+from tests.support.messages import words_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

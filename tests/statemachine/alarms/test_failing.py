@@ -6,7 +6,7 @@ from statemachine.alarms.current import alarms
 from statemachine.alarms.failing import IN_A_ROW, LONGEST_PAUSE_MS, PAUSE_MS, failing_selfplay
 from statemachine.commands.work import RetryWork
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
-from tests.support.message_values import mentions, numbers_in
+from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -70,7 +70,7 @@ def test_people_are_told_what_fails_and_when_it_is_tried_again() -> None:
     assert found is not None
     assert found.retry_at_ms <= cluster.now_ms
     assert mentions(found.sentence(cluster.now_ms), found.work, found.reason)
-    assert numbers_in(found.outlook(cluster.now_ms)) == [3], "no waiting time is given"
+    assert integers_in(found.outlook(cluster.now_ms)) == [3], "no waiting time is given"
 
 
 def test_games_a_changed_setting_and_a_retry_end_it() -> None:

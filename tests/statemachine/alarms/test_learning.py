@@ -19,7 +19,7 @@ from statemachine.commands.gauntlets import ConcludeGauntlet, StartGauntlet
 from statemachine.commands.models import PromoteModel
 from statemachine.query_results import Alarm
 from statemachine.types import Evidence
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

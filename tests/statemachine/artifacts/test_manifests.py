@@ -13,7 +13,7 @@ from statemachine.errors import Code
 from statemachine.query_results import File, Manifest, Share
 from statemachine.schema.artifacts import STORE
 from statemachine.types import Evidence, Input, PeerFacts
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     claimed,

@@ -14,7 +14,7 @@ from statemachine.evaluation.progress import next_meetings, read
 from statemachine.evaluation.samples import Sample, sample_of
 from statemachine.schema.plans import Forfeit
 from statemachine.types import Format, MatchResult, Tally
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.plans import count, plan, result
 
 SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)

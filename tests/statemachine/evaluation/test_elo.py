@@ -39,7 +39,7 @@ from statemachine.evaluation.elo import (
 from statemachine.query_results import Ranking
 from statemachine.schema.matches import PairStanding
 from statemachine.types import Evidence, Tally
-from tests.support.message_values import numbers_in
+from tests.support.messages import integers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,
@@ -426,7 +426,7 @@ def test_a_config_has_reached_its_target_when_its_champion_is_rated_so_high():
     cluster.do(RecordMatch("m1", CONFIG, pairs(participant("m"), participant("n"), wins=90, losses=10)))
     assert target_reached(cluster.state, CONFIG) == "", "no games tie it to a baseline"
     cluster.do(RecordMatch("m2", CONFIG, pairs(participant("m"), "random", wins=90, losses=10)))
-    rating, target = numbers_in(target_reached(cluster.state, CONFIG))
+    rating, target = integers_in(target_reached(cluster.state, CONFIG))
     assert (rating // 100, target) == (7, 600)
     cluster.do(RecordMatch("m3", CONFIG, pairs(participant("m"), "random", wins=10, losses=90)))
     assert target_reached(cluster.state, CONFIG) == ""

@@ -12,7 +12,7 @@ from statemachine.jobs import hung_jobs
 from statemachine.schema.figures import Pace
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import CONFIG, Cluster, bound, claimed, completed, given, item, node, setting, started
 
 KIND = f"selfplay {CONFIG}"

@@ -13,7 +13,7 @@ from statemachine.errors import Code
 from statemachine.schema.jobs import Actual, Desired
 from statemachine.settings import Timing
 from statemachine.types import Beat, JobProgress
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     Cluster,
     bound,

@@ -14,7 +14,7 @@ from statemachine.jobs import quarantine
 from statemachine.schema.jobs import Actual
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Limits, Timing
-from tests.support.message_values import mentions, numbers_in
+from tests.support.messages import integers_in, mentions
 from tests.support.state_machine import (
     beat,
     bound,
@@ -163,7 +163,7 @@ def test_a_node_that_flaps_is_held_back_and_an_operator_may_lift_it():
     for _ in range(2):
         assert cluster.state.peers["a"].held_until_ms == 0
         cluster.after(50_000).do(beat("a"))
-    assert numbers_in(cluster.state.peers["a"].held_reason) == [2]
+    assert integers_in(cluster.state.peers["a"].held_reason) == [2]
     cluster.refuses_placement(bound("w1", "a"), "held", cluster.state.peers["a"].held_reason)
     cluster.do(DrainPeer("a", False), bound("w1", "a"))
     assert cluster.events("PeerUnheld") == ["a"]

@@ -16,7 +16,7 @@ from statemachine.schema.jobs import Actual, Restarts
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Restart, Template
 from statemachine.types import Beat, JobProgress
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import Cluster, bound, completed, failed, given, item, node, started
 
 

@@ -8,7 +8,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.jobs import ReleaseJob
 from statemachine.commands.work import RetryWork
 from statemachine.settings import Limits, Timing
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     bound,
     claimed,

@@ -7,7 +7,7 @@ from statemachine.alarms.rented_machines import END_MS
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.nodes.rentals import may_be_ours, stem_of
 from statemachine.settings import Machine, Rental, Rentals, Rented
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import given, setting
 
 CLUSTER = "5c0e1f7a99"

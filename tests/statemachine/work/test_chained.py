@@ -12,7 +12,7 @@ from statemachine.settings.codec import decode, encode
 from statemachine.settings.game_configs import Step
 from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

@@ -18,7 +18,7 @@ from statemachine.schema.work import LIVE_WORK, OPEN_WORK, WorkStatus
 from statemachine.settings import Retention
 from statemachine.types import Input, Take
 from tests.statemachine.invariants import check_indexes, check_rows
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     Cluster,
     beat,

@@ -14,7 +14,7 @@ from statemachine.settings import Limits
 from statemachine.settings.templates import Template
 from statemachine.types import Gpu, GpuDrain, Needs
 from statemachine.work.eligibility import placeable_gpus, placement_obstacle
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     bound,
     claimable,

@@ -16,7 +16,7 @@ from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Beat
 from statemachine.work.project_versions import LISTED, PROJECT, in_use, with_version
-from tests.support.message_values import words_in
+from tests.support.messages import words_in
 from tests.support.state_machine import TEMPLATE, bound, completed, games_file, given, item, node, setting
 
 OLD, NEW = (ProjectVersion(digit * 64, commit=digit * 40) for digit in "ab")

@@ -12,7 +12,7 @@ from statemachine.schema.jobs import Desired
 from statemachine.schema.work import WorkStatus
 from statemachine.settings import Limits, Retention
 from statemachine.types import Needs
-from tests.support.message_values import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

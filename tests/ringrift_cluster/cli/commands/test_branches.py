@@ -15,7 +15,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.protocol.problems import Problem
 from tests.support.feeding import Voter, services_of
 from tests.support.fleet import Fleet
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 from tests.support.served import served
 
 GAME = "connect4_2p"

@@ -13,7 +13,7 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.artifacts import AddGames, RegisterArtifact
 from statemachine.commands.cluster import RaiseFeatureLevel
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 
 GAME = tuple(Position((text,), "text") for text in ("...", "x..", "xo."))

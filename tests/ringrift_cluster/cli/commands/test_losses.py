@@ -12,7 +12,7 @@ from executors.tracking.tensorboard import Point
 from ringrift_cluster.api.app import create_app
 from ringrift_cluster.cli.app import app
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 from tests.support.trainings import add_losses, begin_training, work_of
 

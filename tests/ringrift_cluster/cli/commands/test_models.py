@@ -16,7 +16,7 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from statemachine.types import Input, Output
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 def test_models_are_brought_in_and_written_to_files(cli: Any, tmp_path: Path) -> None:

@@ -23,7 +23,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.peers import PeerStatus
 from statemachine.types import PeerFacts
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.state_machine import digest_of
 
 JOB: Any = examples.answer(Job, ())

@@ -18,7 +18,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from tests.executors import sticks
 from tests.ringrift_cluster.api.conftest import CONFIG, orders, replica, services, works_here  # noqa: F401 - fixtures
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 
 

@@ -10,7 +10,7 @@ from ringrift_cluster.cli.app import app
 from statemachine.commands.searches import BeginGeneration
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 @pytest.mark.parametrize(

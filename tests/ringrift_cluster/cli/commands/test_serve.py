@@ -17,7 +17,7 @@ from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.main import PACKAGES, foreign_package
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.cluster import eventually
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.preloaded import Preloaded
 
 

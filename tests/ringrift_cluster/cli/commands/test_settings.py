@@ -15,7 +15,7 @@ from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.machine import SUPPORTED_FEATURE_LEVEL
 from tests.ringrift_cluster.cli.calls import UPGRADED
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 def test_a_number_that_could_mean_two_things_is_refused_where_it_is_typed(cli: Any) -> None:

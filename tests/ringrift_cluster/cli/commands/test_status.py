@@ -21,7 +21,7 @@ from statemachine.schema.cluster import Event
 from statemachine.types import PeerFacts
 from tests.ringrift_cluster.cli.calls import runner
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 def test_a_day_is_one_of_the_calendar_and_today_ends_now() -> None:

@@ -9,7 +9,7 @@ from typing import Any
 from ringrift_cluster.raft.log_store import Mark, encode_mark, read_mark
 from statemachine.snapshot_format import freeze, header, write
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 def test_a_dump_is_the_same_from_a_node_and_from_a_followers_file(cli: Any, voter: Voter, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from statemachine.commands.jobs import FailJob, ReportJob, RestartJob
 from statemachine.commands.work import ClaimWork
 from statemachine.types import Needs
 from tests.support.feeding import Voter
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 
 def test_an_item_that_failed_names_the_command_that_shows_its_last_words(cli: Any, voter: Voter) -> None:

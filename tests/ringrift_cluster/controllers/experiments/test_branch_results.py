@@ -26,7 +26,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import digest_of, participant
 
 GAME = "hex8_2p"

@@ -22,7 +22,7 @@ from statemachine.schema.branches import BranchStatus
 from tests.statemachine.experiments import test_branches as branch_tests
 from tests.statemachine.experiments import test_populations as populations
 from tests.support.fleet import Fleet
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import CONFIG, claimed, failed, item, setting
 
 GAME = "connect4_2p"

@@ -25,7 +25,7 @@ from statemachine.evaluation.elo import expected_score, rankings
 from statemachine.schema import PairStanding
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 
 #: the standard error of a rating after 600 games
 RATING = 14.0

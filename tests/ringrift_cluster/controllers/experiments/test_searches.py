@@ -27,7 +27,7 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.searches import Search
 from statemachine.types import Dimension
 from tests.support import fleet
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import setting, template
 
 Function = Callable[[Sequence[float]], float]

@@ -25,7 +25,7 @@ from statemachine.commands.work import AddWork, CancelWork
 from statemachine.schema.gauntlets import GauntletStatus
 from statemachine.schema.models import ModelStatus
 from statemachine.types import Evidence
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

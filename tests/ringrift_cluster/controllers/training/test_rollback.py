@@ -12,7 +12,7 @@ from statemachine.schema.cluster import Event
 from statemachine.schema.models import ModelStatus
 from statemachine.settings import codec as settings_codec
 from tests.support.fleet import Fleet
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 
 KEY = "connect4_2p"
 #: watches have what selfplay leaves that a training needs

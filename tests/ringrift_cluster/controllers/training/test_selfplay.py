@@ -20,7 +20,7 @@ from statemachine.evaluation.elo import target_reached
 from statemachine.schema.models import ModelStatus
 from statemachine.settings.game_configs import GameConfig, Gate, Selfplay, Stage, Training
 from statemachine.types import Evidence, Input
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import (
     CONFIG,
     Cluster,

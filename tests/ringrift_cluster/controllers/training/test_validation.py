@@ -22,7 +22,7 @@ from statemachine.schema.models import Model, ModelStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 from tests.support.fleet import Fleet
-from tests.support.message_numbers import numbers_in
+from tests.support.messages import numbers_in
 from tests.support.state_machine import digest_of
 
 KEY = "connect4_2p"

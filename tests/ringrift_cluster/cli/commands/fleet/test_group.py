@@ -29,7 +29,7 @@ from statemachine.commands.peers import JoinPeer
 from statemachine.settings import Machine, Rental, Rentals
 from statemachine.types import PeerFacts
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions, raises_with
+from tests.support.messages import mentions, raises_with
 from tests.support.served import served
 from tests.support.state_machine import setting
 

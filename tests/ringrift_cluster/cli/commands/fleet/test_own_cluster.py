@@ -17,7 +17,7 @@ from ringrift_cluster.cli.core.command import Command
 from ringrift_cluster.cli.core.context import CliCall
 from ringrift_cluster.client.defaults import DEFAULT_API, OF_COMMANDS, OwnCluster
 from ringrift_cluster.protocol.voters import VoterList, VoterRow
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 OWN = "https://10.0.0.1:8770,https://10.0.0.2:8770"
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from executors.agent.interactive import trial
 from ringrift_cluster.cli.app import app
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 
 runner = CliRunner()
 PLAYS = "import sys; open('out/a.jsonl', 'w').write('game\\n' * int(sys.argv[1])); print('ready', flush=True)"

@@ -21,7 +21,7 @@ from statemachine.state import State
 from tests.ringrift_cluster.projects.test_adoption import FILE, PROGRAMS
 from tests.ringrift_cluster.projects.test_checkout_files import git, write
 from tests.support.feeding import Voter, services_of
-from tests.support.mentioned_words import mentions
+from tests.support.messages import mentions
 from tests.support.served import served
 
 
