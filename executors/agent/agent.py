@@ -74,6 +74,8 @@ LOSSES_EVERY_S, MEND_EVERY_S = 3.0, 60.0
 LEAVING = "its process is stopping"
 #: how long a node on a machine that goes sends files to other nodes
 SEND_AWAY_S = 30.0
+#: How long a cancelled agent waits for its disk threads, which never end if the disk hangs.
+CANCELLED_CLOSE_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,10 +227,17 @@ class Agent:
             await asyncio.gather(*tasks, return_exceptions=True)
             if self.context.projects is not None:
                 await self.context.projects.close()
-            await asyncio.to_thread(self._close)
+            await self._close_in_thread()
             if self._own_http:
                 await self._http.aclose()
             self._ended.set()
+
+    async def _close_in_thread(self) -> None:
+        """Wait for `_close`, but not indefinitely after a cancellation: no second one would end the wait."""
+        task = asyncio.current_task()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CANCELLED_CLOSE_S if task and task.cancelling() else None):
+                await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
         """Close threads and files when their work is done; blocks."""
@@ -359,7 +368,9 @@ class Agent:
         if not old:
             self._index = index
             self._start_limits.seen()
-            self.context.timing = view.timing
+            if view.timing != self.context.timing:
+                self.context.timing = view.timing
+                self.heartbeat.reschedule()
             self.runners.assigned = frozenset(assigned)
             self.runners.forget_settled(assigned.keys())
         actions = plan(

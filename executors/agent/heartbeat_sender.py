@@ -80,6 +80,10 @@ class Heartbeat:
         if self.joined and (facts, self.programs) != (self._facts_sent, self._programs_sent):
             self._sooner.set()
 
+    def reschedule(self) -> None:
+        """End the current sleep, which was computed from a heartbeat interval that no longer applies."""
+        self._sooner.set()
+
     async def told(self) -> None:
         """Return once the cluster has the present facts."""
         async with self._sent:

@@ -282,3 +282,17 @@ async def test_files_are_sent_away_though_the_first_try_finds_no_leader(tmp_path
         await storage.replicate_within(600)
         assert failures
         assert planned[0]
+
+
+async def test_a_cancelled_agent_ends_although_its_disk_hangs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("executors.agent.agent.CANCELLED_CLOSE_S", 0.0)
+    disk_answers = threading.Event()
+    async with node(tmp_path) as worker:
+        hanging_call = worker.agent.context.disk.submit(disk_answers.wait)
+        try:
+            worker.task.cancel()
+            await eventually(worker.task.done)
+            assert worker.task.cancelled()
+            assert not hanging_call.done()
+        finally:
+            disk_answers.set()

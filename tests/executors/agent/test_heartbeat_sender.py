@@ -1,0 +1,31 @@
+"""The schedule of an agent's heartbeats."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from executors.agent.context import AgentOptions
+from tests.executors.agents import NO_FLOOR, node
+from tests.executors.memory import QUICK, eventually
+
+HOUR_MS = 3_600_000
+
+
+async def test_a_shorter_heartbeat_interval_applies_without_waiting_for_the_longer_one(tmp_path: Path) -> None:
+    slow = replace(
+        QUICK, heartbeat_ms=600_000, suspect_after_ms=HOUR_MS, dead_after_ms=2 * HOUR_MS, lease_ms={"default": HOUR_MS}
+    )
+    options = AgentOptions(tick_s=0.1, progress_every_s=3600.0, upkeep_every_s=3600.0, disk_floor=NO_FLOOR)
+    async with node(tmp_path, slow, options=options) as worker:
+        context = worker.agent.context
+        await eventually(lambda: context.timing == slow)
+        # After this heartbeat, the agent sleeps for the long interval.
+        heartbeat = worker.agent.heartbeat
+        heartbeat.tell(replace(heartbeat.facts, not_ready="maintenance"))
+        await heartbeat.told()
+        worker.cluster.setting("timing", QUICK)
+        for _ in range(3):
+            previous_s = context.heard_s
+            await eventually(lambda previous_s=previous_s: context.heard_s > previous_s)
