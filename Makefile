@@ -134,6 +134,7 @@ nemesis: $(STAMP) ## real processes under kills, partitions, full disks (root): 
 
 nat: $(STAMP) ## followers that nobody can dial, in network namespaces (root), under a minute
 	$(BIN)/python -m pytest -q tests/cluster/test_nat.py
+	$(LONG_TESTS)
 
 chaos: $(STAMP) ## 500 jobs on 4 agents while agents, keepers, programs and voters are killed: SEED=1 ARGS="--jobs 500"
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
@@ -145,6 +146,7 @@ voters: $(STAMP) ## voters of real processes restarted, replaced, removed and mo
 upgrade: $(STAMP) ## a cluster of an earlier commit upgraded, put back and upgraded again while it works, five minutes: FROM=9335fff
 	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # which only the commands of earlier releases need
 	$(BIN)/python -m tests.upgrade $(FROM)
+	$(LONG_TESTS)
 
 pythons: $(STAMP) ## a node and jobs on conda-forge's oldest and newest Python and Debian's (needs micromamba; downloads)
 	$(BIN)/python -m tests.interpreters $(ARGS)
@@ -161,7 +163,7 @@ fuzz: $(STAMP) ## hostile requests and connections, and the exhaustive variants 
 		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
 	$(LONG_TESTS)
 
-learning: $(STAMP) ## trial runs of the shipped self-play templates in their remaining engine modes
+learning: $(STAMP) ## heuristic tuning from end to end, and the remaining engine modes of the self-play templates
 	$(LONG_TESTS)
 
 bench: $(STAMP) $(VENV)/.bench ## ours, etcd and PostgreSQL in one sitting, ten minutes (ARGS="etcd propose" for parts)
