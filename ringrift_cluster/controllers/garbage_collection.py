@@ -1,4 +1,4 @@
-"""Retention: the lifetime of every artifact, as one pure function of the state. docs/retention.md has the rules."""
+"""Decides which artifacts have expired, based only on the cluster state. See docs/retention.md for the rules."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from statemachine.work import availability, checkpoints
 from statemachine.work.project_versions import PROJECT
 from statemachine.work.window import games_for, learnt_from
 
-#: files forgotten in one pass
+#: Maximum number of artifacts that expire in one pass.
 MAX_EXPIRED = 50
-#: Earlier releases kept exports and by-products, so these expire only after the operator has raised the level.
+#: Earlier releases kept exports and by-products, so these expire only after the cluster reaches this feature level.
 OUTPUTS_LEVEL = 4
-#: kinds that never expire as the output of a step or as a by-product
+#: Artifact kinds with their own retention rules. They never expire as intermediate outputs or by-products.
 OWN_RULES = frozenset({"games", "model", PROJECT, HEURISTIC})
 
-#: The names that the controllers give to jobs. An artifact keeps this name after its job has been deleted.
+#: Matches the names of the jobs that controllers create. An artifact keeps its job's name after the job is deleted.
 _LOOP_JOB = (
     r"(?:training-{key}-g\d+-\d+(?:-(?P<step>.+))?"
     r"|(?:selfplay|initial)-{key}-\d+"
@@ -36,23 +36,23 @@ _LOOP_JOB = (
     r")\.\d+"
 )
 
-#: looking a member up on its class costs a Python call, and a config has thousands of models
+#: Aliases for speed: each enum member lookup costs a Python call, and a config has thousands of models.
 _REJECTED, _CANDIDATE, _FORMER = ModelStatus.REJECTED, ModelStatus.CANDIDATE, ModelStatus.FORMER
 
-#: the digest of an artifact, and why it has expired
+#: The digest of an artifact and the reason why it has expired.
 Expiry = tuple[str, str]
 
 
 def expire_artifacts(state: State) -> list[Command]:
-    """Forget the next expired artifacts. Their holders then delete them."""
+    """Remove the next expired artifacts from the registry. The nodes that store them then delete their copies."""
     return [ForgetArtifact(digest, reason) for digest, reason in islice(expired(state), MAX_EXPIRED)]
 
 
 def expired(state: State) -> Iterator[Expiry]:
-    """Yield every artifact whose lifetime is over.
+    """Yield every artifact that has expired.
 
-    An artifact expires only if a rule names it and nothing uses it. No rule names the uploads of users other than
-    games, models and code, the outputs of their own work items, or the checkpoints of unfinished items.
+    An artifact expires only if a retention rule covers it and nothing uses it. No rule covers user uploads (except
+    games, models and code), the outputs of user-submitted work items, or the checkpoints of unfinished work items.
     """
     listed = {version.digest for project in state.projects().values() for version in project.versions}
     in_use = (state.index.readers, state.index.kept, models_in_plans(state), listed)
@@ -69,13 +69,13 @@ def _past_lifetime(state: State) -> Iterator[Expiry]:
     for (kind, key), files in state.index.artifacts.items():
         if kind == PROJECT:
             old = (digest for _, digest in files if state.artifacts[digest].created_at_ms < since)
-            yield from ((digest, "no project lists this version any more") for digest in old)
+            yield from ((digest, "no project lists this code version any more") for digest in old)
         elif kind not in OWN_RULES and key and state.cluster.feature_level >= OUTPUTS_LEVEL:
             yield from _loop_outputs(state, kind, key)
 
 
 def _of_game(state: State, game: str) -> Iterator[Expiry]:
-    """Yield the old games and models of a config and its branches, which read each other's games."""
+    """Yield the expired games and models of a config and its experiment branches, which share game files."""
     branches = state.index.branches.get(game, {})
     since = state.now_ms - state.retention.work_ms
     old_games: dict[str, Iterable[str]] = {}
@@ -84,7 +84,8 @@ def _of_game(state: State, game: str) -> Iterator[Expiry]:
         if (config := state.config(key)) is not None:
             old_games[key] = _old_games(state, key, config.training, borrowed)
         elif 0 < branches[key].finished_at_ms < since:
-            # Until then the branch may still be taken over.
+            # A finished branch keeps its games for the retention period, during which its parent may still take it
+            # over.
             old_games[key] = (digest for _, digest in state.index.artifacts.get(("games", key), ()))
     for key, digests in old_games.items():
         yield from ((digest, "older than every training window") for digest in digests if digest not in borrowed)
@@ -92,11 +93,11 @@ def _of_game(state: State, game: str) -> Iterator[Expiry]:
 
 
 def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -> list[str]:
-    """Return a config's own files beyond its last `window_multiple` windows, oldest first.
+    """Return a config's own game files that are older than its last `window_multiple` training windows, oldest first.
 
-    The files of other configs within these windows are added to `borrowed`. Imported games do not count against played
-    games, of which the user has no other copy. Files that no node can deliver count against neither, because training
-    reads older files in their place.
+    Files of other configs that fall within these windows are added to `borrowed`. Imported games never displace
+    self-play games, of which the user has no other copy. Files that no node can serve displace nothing, because
+    training reads older files instead.
     """
     totals = learnt_from(state, key)
     limit = window_games(training, totals.games_behind if totals else 0) * state.retention.window_multiple
@@ -122,30 +123,35 @@ def _old_games(state: State, key: str, training: Training, borrowed: set[str]) -
 def _old_models(state: State, key: str) -> Iterator[Expiry]:
     for _, digest in state.index.artifacts.get(("model", key), ()):
         if digest not in state.models and state.artifacts[digest].job not in state.jobs:
-            yield digest, "the item that made this model again is deleted"
-    spare = model_registry.deletable_models(state, key)
+            yield digest, "the work item that reproduced this model has been deleted"
+    deletable = model_registry.deletable_models(state, key)
     champion = state.models.get(queries.champion(state, key))
-    # A candidate that could not be tested may be the best model, until a later one has won a test.
+    # A candidate that could not be evaluated may be the best model, so keep it until a later model wins a gating match.
     since = champion.seq if champion and not model_registry.was_first(champion) else 0
     rejected = [
-        row.digest for row in spare if row.status is _REJECTED or (row.status is _CANDIDATE and row.seq < since)
+        model.digest
+        for model in deletable
+        if model.status is _REJECTED or (model.status is _CANDIDATE and model.seq < since)
     ]
-    former = [row.digest for row in spare if row.status is _FORMER]
-    most = state.retention.rejected_models
+    former = [model.digest for model in deletable if model.status is _FORMER]
+    max_rejected = state.retention.rejected_models
     for digests, reason in (
-        (rejected[: max(len(rejected) - most, 0)], f"not promoted, and {most} later ones are kept"),
-        (former, f"{state.retention.former_models} later champions are kept"),
+        (
+            rejected[: max(len(rejected) - max_rejected, 0)],
+            f"never promoted, and beyond the limit of {max_rejected} rejected models",
+        ),
+        (former, f"beyond the limit of {state.retention.former_models} former champions"),
     ):
         yield from ((digest, reason) for digest in digests if digest in state.artifacts)
 
 
 def _loop_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
-    """Yield the outputs of steps, such as exports, and the by-products of the loop's other jobs."""
+    """Yield the expired outputs of preprocessing stages, such as exports, and by-products of other pipeline jobs."""
     artifacts, jobs = state.artifacts, state.jobs
     match_job = re.compile(_LOOP_JOB.format(key=re.escape(key))).fullmatch
     model_jobs = {artifacts[digest].job for _, digest in state.index.artifacts.get(("model", key), ())}
     contenders = (queries.champion(state, key), *queries.candidates(state, key))
-    trainings = {state.models[digest].work for digest in contenders if digest}
+    training_items = {state.models[digest].work for digest in contenders if digest}
     newest_jobs: dict[str, str] = {}
     for _, digest in reversed(state.index.artifacts[kind, key]):
         job = artifacts[digest].job
@@ -155,9 +161,10 @@ def _loop_outputs(state: State, kind: str, key: str) -> Iterator[Expiry]:
             continue
         if (step := match["step"]) is None:
             if job not in jobs and job not in model_jobs:
-                yield digest, "the item that made this by-product is deleted"
+                yield digest, "the work item that produced this by-product has been deleted"
             continue
-        # These stay for `work retry`, `models keep` and `models reproduce`, which need the work items too.
+        # Recent outputs are kept for `work retry`, `models keep` and `models reproduce`, as long as their work items
+        # exist, because these commands need both.
         is_newest = newest_jobs.setdefault(step, job) == job
-        if job not in jobs or not (is_newest or job[: match.start("step") - 1] in trainings):
-            yield digest, "no training needs this intermediate output any more"
+        if job not in jobs or not (is_newest or job[: match.start("step") - 1] in training_items):
+            yield digest, "no training job needs this intermediate output any more"

@@ -1,7 +1,7 @@
-"""`Controllers`: runs each policy on the leader: read the state, decide, propose, wait for the next change.
+"""Runs each controller on the leader in a loop: read the state, decide, propose commands, and wait for a change.
 
-The state machine checks the commands again, so a second leader for a moment or a view that is a little old leads to a
-refusal and to no harm.
+The state machine validates every command again, so a command from a deposed leader or based on slightly stale state is
+rejected without harm.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ log = logging.getLogger("ringrift.controllers")
 
 Policy = Callable[[State], list[Command]]
 
-#: name in the settings (controller/NAME) to the policy and the longest pause between two runs
+#: Maps each controller's name in the settings (controller/NAME) to its function and the maximum seconds between runs.
 POLICIES: Mapping[str, tuple[Policy, float]] = {
     "population": (queue_selfplay, 5.0),
     "placement": (place_work, 1.0),
@@ -66,30 +66,30 @@ POLICIES: Mapping[str, tuple[Policy, float]] = {
     "heuristics": (try_weights, 5.0),
     "audits": (repeat_evaluations, 30.0),
     "branches": (end_branches, 5.0),
-    #: `population` keeps a stock of selfplay
+    #: Population-based training. The unrelated `population` controller above queues self-play.
     "branch_populations": (run_populations, 5.0),
 }
-#: the policies that go on while the cluster is paused; the others decide nothing then
+#: The controllers that keep running while the cluster is paused.
 IN_PAUSES = frozenset({"holds"})
-#: commands and bytes in one proposal; an entry holds twice the bytes
+#: Maximum number of commands and bytes per proposal. A Raft log entry can hold twice as many bytes.
 BATCH = 64
 BATCH_BYTES = MAX_COMMAND_BYTES
-#: how often a node that does not lead checks whether it does
+#: How often a node that is not the leader checks whether it has become the leader.
 IDLE_S = 0.25
-#: shortest pause between two runs of a policy: on a busy cluster every entry wakes it
+#: Minimum delay between two runs of a controller. On a busy cluster, every Raft log entry wakes the controllers.
 MIN_PAUSE_S = 0.05
-#: policies run on the consensus thread; each may take the share 1 / (1 + REST) of its time, and more while it finds
-#: so much to do that there will be more
+#: Controllers run on the consensus thread, so each sleeps for `REST` times the duration of its last run. A controller
+#: with a backlog uses the factor `BUSY_REST` instead.
 REST, BUSY_REST = 29, 3
-#: how long another node may take to probe a suspect
+#: Timeout for a probe of a suspect node through another node.
 INDIRECT_TIMEOUT_S = 5.0
 
-#: refusals that mean that the view was a little old
+#: Rejection codes that indicate that the controller acted on slightly stale state.
 RACES = frozenset({Code.CONFLICT, Code.ILLEGAL_TRANSITION, Code.INELIGIBLE, Code.STALE_INCARNATION, Code.EVIDENCE})
 
 
 class Controllers:
-    """All policies, each in a loop of its own. They act only while this node leads."""
+    """Runs every controller in its own loop. The controllers act only while this node is the leader."""
 
     def __init__(
         self,
@@ -110,11 +110,11 @@ class Controllers:
         self.refusals: dict[str, int] = {}
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the number of commands that the controllers have proposed and the number that were rejected."""
         return {"controller_commands_total": self.commands, "controller_refusals_total": sum(self.refusals.values())}
 
     async def run(self) -> None:
-        """Run the loops until cancelled; one that fails is started again."""
+        """Run the controller loops until cancelled, restarting any loop that fails."""
         async with asyncio.TaskGroup() as group:
             for name, (policy, every_s) in self._policies.items():
                 group.create_task(self._supervised(name, partial(self._loop, name, policy, every_s)))
@@ -136,49 +136,51 @@ class Controllers:
                 await asyncio.sleep(IDLE_S)
                 continue
             try:
-                index, took_s, refused, count = await self._run_policy(name, policy)
+                index, duration_s, refused, count = await self._run_policy(name, policy)
             except ReplicaError as error:
-                # Leadership moved, or the queue is full. The next run decides again.
+                # The leader has changed or the proposal queue is full. The next run recomputes the commands.
                 report.went_badly(error)
                 await asyncio.sleep(IDLE_S)
                 continue
             report.went_well(self._wall_s())
             if count >= BATCH and not refused:
-                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_REST * took_s))
+                await asyncio.sleep(max(MIN_PAUSE_S, BUSY_REST * duration_s))
                 continue
-            # What was refused for a lasting reason is refused again, and each try wakes the other policies.
-            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, REST * took_s))
+            # Back off after a persistent rejection: retries would fail too, and each one wakes the other controllers.
+            await asyncio.sleep(max(every_s if refused else MIN_PAUSE_S, REST * duration_s))
             await self._replica.wait_for(index + 1, every_s)
 
     async def _run_policy(self, name: str, policy: Policy) -> tuple[int, float, bool, int]:
-        """Decide once and propose the commands.
+        """Run a controller once and propose its commands.
 
-        Returns the index after it, the seconds that the decision took, whether a command was refused for a lasting
-        reason, and how many there were.
+        Return the resulting Raft log index, the controller's run time in seconds, whether any command was rejected for
+        a persistent reason, and the number of commands.
         """
         report = self.reports[name]
 
         def decide(state: State) -> tuple[bool, list[Command], float]:
-            began = self._monotonic_s()
+            start_s = self._monotonic_s()
             enabled = state.controller(name).enabled
-            waits = state.cluster.paused and name not in IN_PAUSES
-            commands = policy(state) if enabled and not waits else []
-            return enabled, commands, self._monotonic_s() - began
+            paused = state.cluster.paused and name not in IN_PAUSES
+            commands = policy(state) if enabled and not paused else []
+            return enabled, commands, self._monotonic_s() - start_s
 
-        seen = await self._replica.read(decide)
-        report.enabled, commands, took_s = seen.value
-        index = seen.index
+        read_result = await self._replica.read(decide)
+        report.enabled, commands, duration_s = read_result.value
+        index = read_result.index
         refused = False
         for batch in self._batches(name, commands):
             index, codes = await self._propose(name, batch)
             refused |= not RACES.issuperset(codes)
-        return index, took_s, refused, len(commands)
+        return index, duration_s, refused, len(commands)
 
     def _batches(self, name: str, commands: Sequence[Command]) -> Iterator[list[tuple[Command, bytes]]]:
-        return batches(self._encode(name, commands), lambda one: len(one[1]), BATCH, BATCH_BYTES)
+        return batches(self._encode(name, commands), lambda encoded: len(encoded[1]), BATCH, BATCH_BYTES)
 
     def _encode(self, name: str, commands: Sequence[Command]) -> Iterator[tuple[Command, bytes]]:
-        """Commands with their encoded form, without those that the log cannot take: they would block all others."""
+        """Yield each command with its encoding. Skip commands that the Raft log cannot accept, which would block the
+        rest.
+        """
         for command in commands:
             data = encode_command(command)
             if problem := command_problem(data):
@@ -189,7 +191,7 @@ class Controllers:
                 yield command, data
 
     async def _propose(self, name: str, batch: Sequence[tuple[Command, bytes]]) -> tuple[int, list[str]]:
-        """Returns the index of the entry and the codes of refused commands."""
+        """Propose a batch, and return the index of its Raft log entry and the error codes of rejected commands."""
         codes: list[str] = []
         proposed = await self._replica.propose([data for _, data in batch])
         self.commands += len(batch)
@@ -230,7 +232,7 @@ class Controllers:
                 continue
             fitted = inputs
             report.went_well(self._wall_s())
-            # The fit shares the interpreter lock with consensus, so it gets no more time than any other controller.
+            # The fit competes with the consensus thread for the GIL, so it is throttled like any other controller.
             await asyncio.sleep(REST * duration_s)
 
     async def _liveness(self) -> None:
@@ -241,12 +243,14 @@ class Controllers:
                 report.rests()
                 continue
             try:
-                own = self._replica.status().node_id
-                seen = await self._replica.read(partial(suspect_probes.suspects, leader=own))
-                heard = await asyncio.gather(*(self._answered_to(suspect, own) for suspect in seen.value))
-                pairs = zip(seen.value, heard, strict=True)
-                commands = [VouchForPeer(s.peer, s.incarnation, by) for s, by in pairs if by]
-                # Probes take up to two seconds; by then another node may lead.
+                node_id = self._replica.status().node_id
+                suspects = await self._replica.read(partial(suspect_probes.suspects, leader=node_id))
+                witnesses = await asyncio.gather(*(self._answered_to(suspect, node_id) for suspect in suspects.value))
+                pairs = zip(suspects.value, witnesses, strict=True)
+                commands = [
+                    VouchForPeer(probed.peer, probed.incarnation, witness) for probed, witness in pairs if witness
+                ]
+                # Probes take up to 2 seconds, so check that this node is still the leader.
                 for batch in self._batches("liveness", commands) if self._leads() else ():
                     await self._propose("liveness", batch)
             except ReplicaError as error:
@@ -254,17 +258,17 @@ class Controllers:
                 continue
             report.went_well(self._wall_s())
 
-    async def _answered_to(self, suspect: Suspect, own: str) -> str:
-        """The node that the suspect answers: this one, else a helper; empty if it answers none."""
+    async def _answered_to(self, suspect: Suspect, node_id: str) -> str:
+        """Return the name of a node that can reach the suspect, or "" if none can. This node is tried first."""
         if await node_answers(self._http, suspect.peer, suspect.address):
-            return own
-        heard = await asyncio.gather(*(self._probe_from(address, suspect.peer) for _, address in suspect.helpers))
-        return next((name for (name, _), yes in zip(suspect.helpers, heard, strict=True) if yes), "")
+            return node_id
+        results = await asyncio.gather(*(self._probe_from(address, suspect.peer) for _, address in suspect.helpers))
+        return next((name for (name, _), reachable in zip(suspect.helpers, results, strict=True) if reachable), "")
 
     async def _probe_from(self, helper: str, peer: str) -> bool:
-        """Whether the peer answers another node."""
+        """Ask the node at the address `helper` to probe `peer`, and return whether `peer` responded."""
         try:
-            answer = await self._http.get(f"{helper}/probes/{quote(peer, safe='')}", timeout=INDIRECT_TIMEOUT_S)
-            return answer.is_success and answer.json().get("answers") is True
+            response = await self._http.get(f"{helper}/probes/{quote(peer, safe='')}", timeout=INDIRECT_TIMEOUT_S)
+            return response.is_success and response.json().get("answers") is True
         except (httpx.HTTPError, httpx.InvalidURL, ValueError, AttributeError):
             return False

@@ -1,4 +1,4 @@
-"""What items that clients queue get from the settings of their config: template, parameters, needs and model."""
+"""Fills in the template, parameters, resource needs and model of a submitted work item from its game config."""
 
 from __future__ import annotations
 
@@ -23,25 +23,26 @@ from statemachine.state import State
 from statemachine.types import Input, Needs, Take
 from statemachine.work.queue import taken_by_workers
 
-#: inputs that a config has for the programs that read them
+#: The inputs that a game config supplies automatically to programs that read them.
 FILES = {"model": queries.champion, WEIGHTS: heuristics.weights}
 
 
 def complete(state: State, command: AddWork) -> AddWork:
-    """The item as it is queued. The same item again gets what it was given."""
-    old = state.work.get(command.work)
-    if old is not None:
-        given = old.spec.params if old.spec.template and not command.template else {}
-        command = _with_template(state, command, old.spec.template, given)
-        return with_files(state, replace(command, needs=command.needs or old.spec.needs))
+    """Return the work item with its defaults filled in. A resubmitted item gets the same defaults as the original."""
+    existing = state.work.get(command.work)
+    if existing is not None:
+        existing_params = existing.spec.params if existing.spec.template and not command.template else {}
+        command = _with_template(state, command, existing.spec.template, existing_params)
+        return with_files(state, replace(command, needs=command.needs or existing.spec.needs))
     config = state.config(command.config)
     if config is None and not command.template:
         return command
     stage = config.stages.get(command.work_type) if config is not None else None
     if not command.template and stage is not None and not taken_by_workers(state, command.work_type, command.config):
-        own = _as_stage(state, command, stage)
-        # What lacks a model alone is refused until there is one: left to workers, it might never run.
-        command = own if lacking(state, own) in ("", "{model}") else command
+        stage_item = _as_stage(state, command, stage)
+        # If only the model is missing, use the template, so that the item is rejected until a model exists. An item
+        # that is left to external workers might never run.
+        command = stage_item if lacking(state, stage_item) in ("", "{model}") else command
     command = _with_template(state, command, command.template, {})
     if command.needs is None and command.template and config is not None:
         command = replace(command, needs=_needs(state, config, command))
@@ -49,41 +50,46 @@ def complete(state: State, command: AddWork) -> AddWork:
 
 
 def lacking(state: State, command: AddWork) -> str:
-    """What a new item does not give to its template, in a few words; empty when it has everything."""
+    """Describe what a new work item is missing to run its template. Return "" if nothing is missing."""
     template = state.template(command.template)
     if template is None:
         return f"the setting template/{command.template}"
     names = inputs_of(command)
     if missing := templates.missing(template, command, names):
         return " and ".join(f"{{{name}}}" for name in missing)
-    lists = [prefix for prefix in templates.list_prefixes(template) if not any(n.startswith(prefix) for n in names)]
+    missing_lists = [
+        prefix for prefix in templates.list_prefixes(template) if not any(n.startswith(prefix) for n in names)
+    ]
     config = state.config(command.config)
-    if lists or (config is not None and not names and command.work_type in [step.name for step in config.steps]):
-        return f"inputs {lists[0] if lists else 'games'}..."
+    if missing_lists or (
+        config is not None and not names and command.work_type in [step.name for step in config.steps]
+    ):
+        return f"inputs {missing_lists[0] if missing_lists else 'games'}..."
     return ""
 
 
 def left_to_workers(state: State, command: AddWork) -> str:
-    """Why an item without a template waits for a worker, in a sentence."""
+    """Explain why a work item without a template waits for an external worker."""
     config = state.config(command.config)
     stage = config.stages.get(command.work_type) if config is not None else None
-    own = _as_stage(state, command, stage) if stage is not None else command
-    lacks = lacking(state, own) if own.template else ""
-    why = f", and lacks {lacks} for that of its config, {own.template!r}" if lacks else ""
-    return f"it names no template{why}; it waits for a worker that claims it{_without_worker(state, command)}"
+    stage_item = _as_stage(state, command, stage) if stage is not None else command
+    missing = lacking(state, stage_item) if stage_item.template else ""
+    detail = f", and is missing {missing} for its config's template {stage_item.template!r}" if missing else ""
+    hint = _without_worker(state, command)
+    return f"the item has no template{detail}; it waits for an external worker to claim it{hint}"
 
 
 def _without_worker(state: State, command: AddWork) -> str:
-    """What an item needs for the cluster to run it itself, where neither a worker nor a config is named for it."""
+    """Return a hint on how to run a work item on the cluster, if it has no config and no external worker handles it."""
     if command.config or taken_by_workers(state, command.work_type, command.config):
         return ""
-    config = next((name for name, one in state.configs().items() if command.work_type in one.stages), "")
-    given = f"a config, such as {config}, or a template" if config else "a template"
-    return f"; items with {given} are run by the cluster itself"
+    config = next((name for name, settings in state.configs().items() if command.work_type in settings.stages), "")
+    suggestion = f"a config, such as {config}, or a template" if config else "a template"
+    return f"; to run it on the cluster's own nodes, specify {suggestion}"
 
 
 def unknown_words(state: State, command: AddWork) -> list[str]:
-    """What is probably misspelt in an item: a config without settings, a type that is nearly that of a stage."""
+    """Return warnings about likely typos in a work item: an unknown config, or a work type that resembles a stage."""
     configs = state.configs()
     if command.config in configs:
         types = configs[command.config].stages
@@ -95,48 +101,59 @@ def unknown_words(state: State, command: AddWork) -> list[str]:
 
 
 def inputs_of(command: AddWork) -> list[str]:
-    """The names of an item's inputs, those included that other items make."""
+    """Return the names of a work item's inputs, including those that other items produce."""
     takes = command.takes if isinstance(command, AddWork2) else ()
-    return [*(one.name for one in command.inputs), *(one.name for one in takes)]
+    return [*(source.name for source in command.inputs), *(source.name for source in takes)]
 
 
 def unplayed(state: State, name: str, params: Mapping[str, str]) -> str:
-    """Why the program of a template does not play the engine of these parameters, and what does; empty when it does."""
+    """Explain why a template's program does not support the `engine` in `params`, and list the templates that do.
+
+    Return "" if the engine is supported.
+    """
     template = state.template(name)
     if template is None:
         return ""
-    why = engine_modes.unplayed(template.argv, params.get("engine", ""), lambda engine: players_of(state, engine, name))
-    return f"template {name!r}: {why}" if why else ""
+    reason = engine_modes.unplayed(
+        template.argv, params.get("engine", ""), lambda engine: players_of(state, engine, name)
+    )
+    return f"template {name!r}: {reason}" if reason else ""
 
 
 def stage_problem(state: State, config: GameConfig) -> str:
-    """The first parameter in a config's stages with a former name, or engine that its program does not play."""
+    """Describe the first obsolete parameter name or unsupported engine in a config's stages. Return "" if there is
+    none.
+    """
     by_games = {"selfplay": config.selfplay.params_by_games, "training": config.training.params_by_games}
     for kind, stage in config.stages.items():
         for params in (stage.params, *by_games.get(kind, {}).values()):
-            if former := params.keys() - renamed(state.template(stage.template), params).keys():
-                old = min(former)
-                return f"{kind}: {old} is called {PARAMETERS[old]} by the template {stage.template!r}"
-            if why := unplayed(state, stage.template, params):
-                return f"{kind}: {why}"
+            if obsolete_names := params.keys() - renamed(state.template(stage.template), params).keys():
+                old = min(obsolete_names)
+                return (
+                    f"{kind}: the template {stage.template!r} expects the parameter {PARAMETERS[old]} instead of {old}"
+                )
+            if reason := unplayed(state, stage.template, params):
+                return f"{kind}: {reason}"
     return ""
 
 
 def players_of(state: State, engine: str, template: str) -> list[str]:
-    """The templates that play an engine, the best first: those of the same checkout as a template, if there are any."""
-    found = [
+    """Return the templates that support an engine, best first. If any share a project with `template`, return only
+    those.
+    """
+    ranked = [
         (engine_modes.rank(program), name)
-        for name, one in state.templates().items()
-        if (program := engine_modes.program_of(one.argv)) is not None and engine in program.engines
+        for name, candidate in state.templates().items()
+        if (program := engine_modes.program_of(candidate.argv)) is not None and engine in program.engines
     ]
-    names = [name for _, name in sorted(found)]
+    names = [name for _, name in sorted(ranked)]
     return [name for name in names if _related(state, name, template)] or names
 
 
 def _as_stage(state: State, command: AddWork, stage: Stage) -> AddWork:
-    """The item with the template and the parameters of a stage.
+    """Return the work item with the template and parameters of a stage.
 
-    An engine that the program of the stage does not play is played by another program of the same checkout.
+    If the stage's program does not support the requested engine, another template from the same project is used.
     """
     template = state.template(stage.template)
     params = renamed(template, command.params)
@@ -150,65 +167,81 @@ def _as_stage(state: State, command: AddWork, stage: Stage) -> AddWork:
 
 
 def _with_template(state: State, command: AddWork, name: str, defaults: Mapping[str, str]) -> AddWork:
-    """The item with a template, where it names none, and its parameters as that calls them."""
+    """Return the work item with `name` as its default template, and its parameters renamed for the template."""
     template = state.template(command.template or name)
     params = {**defaults, **renamed(template, command.params)}
     return replace(command, template=command.template or name, params=params)
 
 
 def renamed(template: Template | None, params: dict[str, str]) -> dict[str, str]:
-    """Parameters under the names that a template reads, where it does not read their former ones."""
+    """Rename obsolete parameters to their current names, if the template reads only the current names."""
     if template is None or not PARAMETERS.keys() & params.keys():
         return params
-    read = templates.parameters(template)
-    names = {old: new for old, new in PARAMETERS.items() if new in read and old not in read and new not in params}
+    template_params = templates.parameters(template)
+    names = {
+        old: new
+        for old, new in PARAMETERS.items()
+        if new in template_params and old not in template_params and new not in params
+    }
     return {names.get(name, name): value for name, value in params.items()}
 
 
 def _needs(state: State, config: GameConfig, command: AddWork) -> Needs | None:
-    """The needs of the stage that starts the same program, or that does the same work with the same checkout."""
-    known = config.stages
-    for stage in known.values():
+    """Return the resource needs of the stage with the same template, or with the same work type and project."""
+    stages = config.stages
+    for stage in stages.values():
         if stage.template == command.template:
             return stage.needs
-    same = known.get(command.work_type)
-    return same.needs if same is not None and _related(state, same.template, command.template) else None
+    same_type_stage = stages.get(command.work_type)
+    return (
+        same_type_stage.needs
+        if same_type_stage is not None and _related(state, same_type_stage.template, command.template)
+        else None
+    )
 
 
 def _related(state: State, a: str, b: str) -> bool:
-    """Whether two templates run programs of one checkout, which read each other's files."""
-    one, other = state.template(a), state.template(b)
-    places = {template.tree or template.project for template in (one, other) if template is not None}
-    return one is not None and other is not None and len(places) == 1 and "" not in places
+    """Return whether two templates run programs from the same project, which can read each other's files."""
+    first, second = state.template(a), state.template(b)
+    sources = {template.tree or template.project for template in (first, second) if template is not None}
+    return first is not None and second is not None and len(sources) == 1 and "" not in sources
 
 
 def with_files(state: State, command: AddWork) -> AddWork:
-    """The item with the files of its config that its program reads and nobody named: champion, heuristic's weights.
+    """Add the config's champion and heuristic weights as inputs, if the program reads them and the item omits them.
 
-    It waits for the first model of its config while that is being made.
+    If the config's first model is still being created, the work item waits for that model.
     """
     template = state.template(command.template)
     if template is None:
         return command
-    read = templates.parameters(template)
+    template_params = templates.parameters(template)
     if engine_modes.weighing(template.argv, {**template.defaults, **command.params}):
-        read.add(WEIGHTS)
-    wanted = read.difference(command.params, template.defaults, inputs_of(command))
-    old = state.work.get(command.work)
-    if "model" in wanted and (maker := _maker_of_first_model(state, command.config, old)):
+        template_params.add(WEIGHTS)
+    wanted = template_params.difference(command.params, template.defaults, inputs_of(command))
+    existing = state.work.get(command.work)
+    if "model" in wanted and (producer := _maker_of_first_model(state, command.config, existing)):
         wanted.remove("model")
-        command = taking(command, Take("model", maker, "model"))
-    given = {one.name: one.digest for one in old.spec.inputs} if old else None
-    found = [
+        command = taking(command, Take("model", producer, "model"))
+    existing_inputs = {source.name: source.digest for source in existing.spec.inputs} if existing else None
+    added_inputs = [
         Input(name, digest)
-        for name, present in FILES.items()
-        if name in wanted and (digest := present(state, command.config) if given is None else given.get(name, ""))
+        for name, current_digest in FILES.items()
+        if name in wanted
+        and (
+            digest := current_digest(state, command.config)
+            if existing_inputs is None
+            else existing_inputs.get(name, "")
+        )
     ]
-    return replace(command, inputs=(*command.inputs, *found)) if found else command
+    return replace(command, inputs=(*command.inputs, *added_inputs)) if added_inputs else command
 
 
 def _maker_of_first_model(state: State, config: str, old: Work | None) -> str:
-    """The item from which an item takes its model, or took it when it was queued; empty when there is a champion."""
+    """Return the name of the work item that produces the first model for an item, or "" if a champion exists.
+
+    For a resubmitted item (`old`), return the producer that was chosen when it was first queued.
+    """
     if old is not None:
         return next((take.work for take in old.takes or () if take.name == "model"), "")
     if state.cluster.feature_level < FEATURE_LEVELS[AddWork2] or queries.champion(state, config):

@@ -1,4 +1,4 @@
-"""Work items as the policies make them, and whether their inputs can still be had."""
+"""Helpers that controllers use to build work items and to check that their input files are still available."""
 
 from __future__ import annotations
 
@@ -16,103 +16,108 @@ from statemachine.state import State
 from statemachine.types import Input, Take
 from statemachine.work import availability
 
-#: an item that failed for good is made again after this time, under the next number
+#: Delay before a permanently failed work item is queued again under the next number.
 RETRY_AFTER_MS = 600_000
 
-#: a file is lost when all its holders have been silent for so long; a restarted node is back by then
+#: An artifact is lost if all nodes that store it have been unreachable for this long, which allows for a restart.
 GIVE_UP_AFTER_MS = 1_800_000
 STRANDED = "no node has one of its input files any more"
 
 
 def is_lost(state: State, digest: str) -> bool:
-    """Whether a file has no holder, or only nodes that have been silent for a long time.
+    """Return whether an artifact has no copies, or has copies only on nodes that have long been unreachable.
 
-    A file in an object store is never lost, nor one that a worker outside the cluster has.
+    An artifact in an object store or on an external worker is never considered lost.
     """
-    row = state.artifacts.get(digest)
-    if row is None:
+    artifact = state.artifacts.get(digest)
+    if artifact is None:
         return False
-    holders = [state.peers.get(holder) for holder in row.holders]
+    holders = [state.peers.get(holder) for holder in artifact.holders]
     since = state.now_ms - GIVE_UP_AFTER_MS
-    return all(p is not None and p.status not in availability.REACHABLE and p.heard_at_ms <= since for p in holders)
+    return all(
+        peer is not None and peer.status not in availability.REACHABLE and peer.heard_at_ms <= since for peer in holders
+    )
 
 
 def is_available(state: State, digest: str) -> bool:
-    """Whether a model's file is known and not lost."""
+    """Return whether an artifact is registered and not lost."""
     return digest in state.artifacts and not is_lost(state, digest)
 
 
-def stranded(state: State, row: Work) -> bool:
-    """Whether a pending item waits for a file that is lost."""
-    return row.status is WorkStatus.PENDING and _any_lost(state, row.reads)
+def stranded(state: State, item: Work) -> bool:
+    """Return whether a pending work item needs an input file that is lost."""
+    return item.status is WorkStatus.PENDING and _any_lost(state, item.reads)
 
 
 def _any_lost(state: State, digests: Iterable[str]) -> bool:
-    """Check one file for each set of holders, because a training window has thousands of files on a few nodes."""
-    by_holders = {row.holders: row.digest for row in map(state.artifacts.get, digests) if row is not None}
+    """Check one file per distinct set of replicas, because a training window has thousands of files on a few nodes."""
+    by_holders = {
+        artifact.holders: artifact.digest for artifact in map(state.artifacts.get, digests) if artifact is not None
+    }
     return any(is_lost(state, digest) for digest in by_holders.values())
 
 
 def models_read(state: State, key: str, wanted: Callable[[State, str], bool]) -> set[str]:
-    """The models, and weights of the heuristic, that open items of a config read and that are wanted.
+    """Return the models and heuristic weights of a config that unfinished work items read and that satisfy `wanted`.
 
-    There are few, however many items wait.
+    The result is small regardless of the number of pending items.
     """
-    shelf = chain(state.index.models.get(key, ()), state.index.artifacts.get((HEURISTIC, key), ()))
-    return {digest for _, digest in shelf if digest in state.index.readers and wanted(state, digest)}
+    entries = chain(state.index.models.get(key, ()), state.index.artifacts.get((HEURISTIC, key), ()))
+    return {digest for _, digest in entries if digest in state.index.readers and wanted(state, digest)}
 
 
-def waited_for(state: State, row: Work) -> list[Work]:
-    """The items that one depends on, and those that these depend on."""
-    makers = [maker for name in row.spec.depends_on if (maker := state.work.get(name)) is not None]
-    return [*makers, *(one for maker in makers for one in waited_for(state, maker))]
+def waited_for(state: State, item: Work) -> list[Work]:
+    """Return the direct and transitive dependencies of a work item."""
+    dependencies = [dependency for name in item.spec.depends_on if (dependency := state.work.get(name)) is not None]
+    return [*dependencies, *(indirect for dependency in dependencies for indirect in waited_for(state, dependency))]
 
 
-def failed_before(state: State, row: Work) -> str:
-    """Which item that a pending one waits for has ended without a result, and why; empty when none has."""
-    for name in row.spec.depends_on if row.status is WorkStatus.PENDING else ():
-        maker = state.work.get(name)
-        if maker is None or maker.status not in OPEN_WORK | {WorkStatus.COMPLETED}:
-            return f"{name} is {maker.status}: {maker.reason}" if maker else f"{name} is not known any more"
+def failed_before(state: State, item: Work) -> str:
+    """Describe the first dependency of a pending work item that ended without a result. Return "" if there is none."""
+    for name in item.spec.depends_on if item.status is WorkStatus.PENDING else ():
+        dependency = state.work.get(name)
+        if dependency is None or dependency.status not in OPEN_WORK | {WorkStatus.COMPLETED}:
+            return f"{name} is {dependency.status}: {dependency.reason}" if dependency else f"{name} no longer exists"
     return ""
 
 
 def numbered(state: State, stem: str, more: int = 1, end: str = "") -> tuple[list[Work], list[str]]:
-    """The items called `stem` with the numbers 0, 1, 2 and so on, then `end`, and the names of so many more."""
-    rows: list[Work] = []
-    while (row := state.work.get(f"{stem}-{len(rows)}{end}")) is not None:
-        rows.append(row)
-    return rows, [f"{stem}-{number}{end}" for number in range(len(rows), len(rows) + more)]
+    """Return the existing work items named `{stem}-{number}{end}`, from number 0, and the next `more` names."""
+    items: list[Work] = []
+    while (item := state.work.get(f"{stem}-{len(items)}{end}")) is not None:
+        items.append(item)
+    return items, [f"{stem}-{number}{end}" for number in range(len(items), len(items) + more)]
 
 
 def next_name(state: State, stem: str) -> str | None:
-    """The name for another item: `stem` with the next free number.
+    """Return the name for the next work item: `stem` followed by the next unused number.
 
-    None while the last one is open, and for a while after it ended, so that there is time to repair what made it fail.
-    An item that was cancelled because its input was lost is replaced at once: the next one reads available files.
+    Return None while the previous item is unfinished, and for a delay after it ends, which leaves time to fix the cause
+    of a failure. An item that was cancelled because of a lost input is replaced immediately, since the next item reads
+    available files.
     """
-    rows, (name,) = numbered(state, stem)
-    if rows and rows[-1].status is WorkStatus.CANCELLED and rows[-1].reason == STRANDED:
+    items, (name,) = numbered(state, stem)
+    if items and items[-1].status is WorkStatus.CANCELLED and items[-1].reason == STRANDED:
         return name
-    if rows and (rows[-1].status in OPEN_WORK or state.now_ms < again_at_ms(state, rows[-1])):
+    if items and (items[-1].status in OPEN_WORK or state.now_ms < again_at_ms(state, items[-1])):
         return None
     return name
 
 
-def again_at_ms(state: State, row: Work) -> int:
-    """When another item may follow one that ended; 0 where that says nothing, since its branch was started again."""
-    branch = state.branches.get(row.spec.config)
+def again_at_ms(state: State, item: Work) -> int:
+    """Return when a finished work item may be replaced, or 0 if its experiment branch has been restarted since."""
+    branch = state.branches.get(item.spec.config)
     since = branch.started_at_ms if branch is not None else 0
-    return row.finished_at_ms + RETRY_AFTER_MS if row.finished_at_ms > since else 0
+    return item.finished_at_ms + RETRY_AFTER_MS if item.finished_at_ms > since else 0
 
 
 def params_at(schedule: ParamsByGames, games: int) -> dict[str, str]:
-    """The parameters that hold when so many games were played: of each, the last that was given until then."""
-    found: dict[str, str] = {}
-    for begin in sorted(schedule):
-        if begin <= games:
-            found |= schedule[begin]
-    return found
+    """Return the scheduled parameters that apply after `games` games. The latest value of each parameter wins."""
+    params: dict[str, str] = {}
+    for threshold in sorted(schedule):
+        if threshold <= games:
+            params |= schedule[threshold]
+    return params
 
 
 def work_item(
@@ -127,9 +132,9 @@ def work_item(
     gauntlet: str = "",
     data_of: str = "",
 ) -> AddWork:
-    """An item of a stage; `params` take precedence over those of the stage.
+    """Build a work item for a pipeline stage. `params` override the stage's parameters.
 
-    With `data_of` it waits for that item, and has the first file that it makes as its input `data`.
+    If `data_of` is set, the item waits for that work item and receives its first output file as the input `data`.
     """
     item = AddWork(
         work=name,
@@ -149,7 +154,7 @@ def work_item(
 
 
 def taking(command: AddWork, *takes: Take) -> AddWork2:
-    """The item with more files that other items make, for which it waits."""
-    own = command.takes if isinstance(command, AddWork2) else ()
+    """Return the work item with additional inputs that other items produce, and with dependencies on those items."""
+    existing_takes = command.takes if isinstance(command, AddWork2) else ()
     depends_on = tuple(dict.fromkeys((*command.depends_on, *(take.work for take in takes))))
-    return AddWork2(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*own, *takes)})
+    return AddWork2(**{**structs.asdict(command), "depends_on": depends_on, "takes": (*existing_takes, *takes)})

@@ -1,4 +1,4 @@
-"""The critical path of each config: games, a training, the test of its model. What lies on it goes before the rest."""
+"""Prioritizes the work items on each config's critical path: self-play, training, and the new model's gating match."""
 
 from __future__ import annotations
 
@@ -11,50 +11,54 @@ from statemachine.schema.work import Work
 from statemachine.state import State
 from statemachine.work.window import learnt_from
 
-#: for so long after one step towards a verdict placement waits for the next one to be queued
+#: After a candidate model completes a step, the scheduler waits this long for its next evaluation to be queued.
 NEXT_STEP_MS = 2_000
 
 
 class Awaited(IntEnum):
-    """What waits for an item, the most urgent first."""
+    """The result that a work item blocks, in order of decreasing urgency."""
 
-    #: the verdict on a candidate, or who of a population goes on from whom
+    #: A gating decision, or the selection in a round of population-based training.
     VERDICT = 0
-    #: the next model
+    #: The next model.
     MODEL = 1
-    #: the next training
+    #: The next training job.
     TRAINING = 2
-    #: people who look at ratings, and whether a champion stays
+    #: A rating update or the champion's regression check.
     RATING = 3
     NOTHING = 4
 
 
-def awaited(state: State, row: Work) -> Awaited:
-    """What waits for an item. A test that was undecided at its maximum of games goes on as a rating does."""
-    spec = row.spec
+def awaited(state: State, item: Work) -> Awaited:
+    """Return the result that a work item blocks. A resumed inconclusive gating match is only as urgent as a rating."""
+    spec = item.spec
     config = state.config(spec.config)
     if config is None:
         return Awaited.NOTHING
     if spec.gauntlet.rpartition(ROUND)[0] in state.populations:
         return Awaited.VERDICT
     if spec.work_type == "evaluation" and spec.gauntlet not in state.plans:
-        models = (state.models.get(one.digest) for one in spec.inputs)
+        models = (state.models.get(source.digest) for source in spec.inputs)
         test = state.gauntlets.get(spec.gauntlet)
-        first = test is None or test.spec.cap_games <= config.gate.cap_games
-        tested = any(model is not None and model.status is ModelStatus.CANDIDATE for model in models)
-        return Awaited.VERDICT if first and (tested or row.work.startswith(CALIBRATION_PREFIX)) else Awaited.RATING
-    if row.work.startswith(f"training-{spec.config}-"):
-        # The steps before a training are called after it.
+        is_first_run = test is None or test.spec.cap_games <= config.gate.cap_games
+        has_candidate = any(model is not None and model.status is ModelStatus.CANDIDATE for model in models)
+        return (
+            Awaited.VERDICT
+            if is_first_run and (has_candidate or item.work.startswith(CALIBRATION_PREFIX))
+            else Awaited.RATING
+        )
+    if item.work.startswith(f"training-{spec.config}-"):
+        # This also matches preprocessing items, whose names start with the name of their training item.
         return Awaited.MODEL
     totals = learnt_from(state, spec.config)
     if spec.work_type == "selfplay" and totals is not None:
-        lacks = totals.new_games < config.training.games_between
-        return Awaited.TRAINING if lacks else Awaited.NOTHING
+        needs_games = totals.new_games < config.training.games_between
+        return Awaited.TRAINING if needs_games else Awaited.NOTHING
     return Awaited.TRAINING if spec.work_type in ("selfplay", "initial") else Awaited.NOTHING
 
 
 def verdict_goes_on(state: State) -> bool:
-    """Whether the next match of a new candidate is about to be queued."""
+    """Return whether the next evaluation of a new candidate model is about to be queued."""
     since = state.now_ms - NEXT_STEP_MS
     return any(
         digest not in state.index.readers and _last_step_ms(state, key, digest) > since
@@ -64,7 +68,7 @@ def verdict_goes_on(state: State) -> bool:
 
 
 def _last_step_ms(state: State, key: str, digest: str) -> int:
-    """When a candidate was made, its last validation ended, or its last test began."""
-    ends = (row.finished_at_ms for row in validations(state, key, digest)[0])
-    begins = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))
-    return max([state.models[digest].created_at_ms, *ends, *begins])
+    """Return the latest time at which a candidate was created, finished a baseline check or began a gating match."""
+    end_times = (item.finished_at_ms for item in validations(state, key, digest)[0])
+    start_times = (state.gauntlets[name].started_at_ms for name in state.index.tests.get(digest, ()))
+    return max([state.models[digest].created_at_ms, *end_times, *start_times])

@@ -1,4 +1,4 @@
-"""Curriculum: how much strength a GPU hour buys in each config, from its last models and the time of its jobs."""
+"""Estimates the Elo that each game config gains per GPU-hour, from its recent models and the run time of its jobs."""
 
 from __future__ import annotations
 
@@ -18,43 +18,43 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 
-#: the latest judged models of a config that are looked at, and the fewest that say something
+#: Maximum and minimum number of recently evaluated models that an estimate is based on.
 MODELS = 10
 MIN_MODELS = 3
 
 
 class LearningProgress(Struct, frozen=True):
-    """What the last models of a config brought. Models that were rejected brought nothing."""
+    """The Elo gained by a config's recent models, and the GPU time spent. Rejected models count as no gain."""
 
     elo: float = 0.0
     gpu_hours: float = 0.0
     elo_per_gpu_hour: float = 0.0
-    #: the standard error of that; 0 while too little is known
+    #: The standard error of `elo_per_gpu_hour`, or 0 if there is not enough data.
     error: float = 0.0
 
 
 @lru_cache(4096)
 def elo_gain(tally: tuple[Tally, ...]) -> tuple[float, float]:
-    """How much stronger a was than b in these games, in Elo, and its standard error."""
+    """Return the Elo advantage of player `a` over player `b` in these games, and its standard error."""
     table = ConfigResults("", (PairStanding("", "a", "b", tally),), {})
-    found = next(row for row in rankings(table, {"b": 0.0}) if row.participant == "a")
-    return found.elo, found.stderr
+    rating = next(entry for entry in rankings(table, {"b": 0.0}) if entry.participant == "a")
+    return rating.elo, rating.stderr
 
 
 def progress(state: State, config: str) -> LearningProgress:
-    """The Elo that the latest models of a config gained, per GPU hour of all its jobs."""
-    judged = (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED)
-    shelf = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
-    # One more than are looked at: its games were played before.
-    latest = list(islice((row for row in shelf if row.status in judged), MODELS + 1))
+    """Return the Elo that a config's recent models gained per GPU-hour, counting the time of all of its jobs."""
+    evaluated_statuses = (ModelStatus.CHAMPION, ModelStatus.FORMER, ModelStatus.REJECTED)
+    newest_first = (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
+    # Fetch one extra model, whose game count marks the start of the measured period.
+    latest = list(islice((row for row in newest_first if row.status in evaluated_statuses), MODELS + 1))
     models = latest[:-1]
-    used = state.index.usage.get(config, {}).values()
-    games = sum(row.games for row in used if row.work_type == "selfplay")
+    usage_records = state.index.usage.get(config, {}).values()
+    games = sum(row.games for row in usage_records if row.work_type == "selfplay")
     totals = state.totals.get(config)
     if len(models) < MIN_MODELS or not games or totals is None:
         return LearningProgress()
     played = totals.games - latest[-1].games_seen
-    hours = played * sum(row.total_ms for row in used) / games / HOUR_MS
+    hours = played * sum(row.total_ms for row in usage_records) / games / HOUR_MS
     if hours <= 0:
         return LearningProgress()
     gains, variance = [], 0.0
@@ -68,15 +68,19 @@ def progress(state: State, config: str) -> LearningProgress:
     return LearningProgress(sum(gains), hours, sum(gains) / hours, math.sqrt(variance) / hours)
 
 
-def curriculum_terms(known: Mapping[str, LearningProgress]) -> dict[str, float]:
-    """Between -2 and +3 for each config: twice its distance from the mean rate in means, less if it is uncertain."""
-    rates = [one.elo_per_gpu_hour for one in known.values() if one.gpu_hours]
+def curriculum_terms(estimates: Mapping[str, LearningProgress]) -> dict[str, float]:
+    """Return each config's curriculum priority term, between -2 and +3.
+
+    The term is twice the relative deviation of the config's Elo per GPU-hour from the mean, reduced if the estimate is
+    uncertain.
+    """
+    rates = [estimate.elo_per_gpu_hour for estimate in estimates.values() if estimate.gpu_hours]
     mean = max(sum(rates) / len(rates), 0.0) if rates else 0.0
-    return {key: _term(one, mean) for key, one in known.items()}
+    return {key: _term(estimate, mean) for key, estimate in estimates.items()}
 
 
-def _term(one: LearningProgress, mean: float) -> float:
-    if not mean or not one.gpu_hours:
+def _term(estimate: LearningProgress, mean: float) -> float:
+    if not mean or not estimate.gpu_hours:
         return 0.0
-    trust = 1 / (1 + (one.error / mean) ** 2)
-    return min(max(2 * trust * (one.elo_per_gpu_hour / mean - 1), -2.0), 3.0)
+    confidence = 1 / (1 + (estimate.error / mean) ** 2)
+    return min(max(2 * confidence * (estimate.elo_per_gpu_hour / mean - 1), -2.0), 3.0)

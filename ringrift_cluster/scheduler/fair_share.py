@@ -1,14 +1,19 @@
-"""Priorities: the part of the machines that each config and each kind of work should have, and who is behind.
+"""Computes the fair share of machine time for each work type and game config, and compares it with actual usage.
 
-Kinds of work share by the setting `schedule`. Configs share by their priority, the sum of five terms:
+The `schedule` setting defines the shares of work types. A config's share follows from its priority, which is the sum of
+five terms:
 
-    weight       the setting of the config
-    elo          0 to 3, one for every 100 Elo that its last models gained
-    curriculum   -2 to 3, by the Elo that a GPU hour brings there, beside the other configs
-    boost        0 to 6, the operator's setting
-    starvation   0 to 5, one for every 12 minutes without selfplay
+- `weight`: the config's setting of that name.
 
-Both are measured in machine time: what running jobs have used, and what ended jobs have used, which fades.
+- `elo`: 0 to 3, one point for every 100 Elo that the config's recent models gained.
+
+- `curriculum`: -2 to 3, from the config's Elo gain per GPU-hour relative to other configs.
+
+- `boost`: 0 to 6, set by the operator.
+
+- `starvation`: 0 to 5, one point for every 12 minutes without self-play.
+
+Usage is the machine time of running jobs plus that of finished jobs, which decays over time.
 """
 
 from __future__ import annotations
@@ -27,25 +32,25 @@ from statemachine.schema.jobs import Job
 from statemachine.schema.work import Work
 from statemachine.state import State
 
-#: a running job counts for this time at least, or many would start before the first of them counts
+#: Minimum time charged for a running job. Without it, many jobs would start before the first one affected the shares.
 EXPECTED_MS = 600_000
 ELO_PER_POINT = 100
 STARVED_MS = 720_000
-#: a config has this part of the mean priority at least
+#: Minimum priority of a config, as a fraction of the mean priority.
 FLOOR = 0.25
-#: of configs without settings
+#: The priority of configs that have no settings.
 PRIORITY = 10.0
 
 
 class Priority(Struct, frozen=True):
-    """Why a config has its share."""
+    """The terms that determine a config's share of machine time."""
 
     weight: float
     elo: float
     curriculum: float
     boost: float
     starvation: float
-    #: what it gets of the part of its game, which it shares with its branches
+    #: This config's fraction of the share that a parent config and its experiment branches divide among themselves.
     share: float = 1.0
 
     @property
@@ -54,53 +59,53 @@ class Priority(Struct, frozen=True):
 
 
 def priorities(state: State, known: Mapping[str, LearningProgress] | None = None) -> dict[str, Priority]:
-    """The priority of each enabled config."""
+    """Return the priority of each enabled config."""
     configs = {key: config for key, config in state.configs().items() if config.enabled}
     known = known or {key: progress(state, key) for key in configs}
     terms = curriculum_terms(known)
-    found: dict[str, Priority] = {}
+    result: dict[str, Priority] = {}
     for key, config in configs.items():
-        # A branch has the priority of its game, so that both learn alike.
+        # A branch uses its parent config's priority, so that both train under the same conditions.
         game = state.index.game_of(key)
-        first = game if game in configs else key
-        lines = [one for one in (game, *state.index.branches.get(game, ())) if one in configs]
-        found[key] = Priority(
-            weight=configs[first].weight,
-            elo=min(max(known[first].elo / ELO_PER_POINT, 0.0), 3.0),
-            curriculum=terms[first],
-            boost=configs[first].boost,
-            starvation=_starvation(state, first),
-            share=max(config.weight, 1) / sum(max(configs[one].weight, 1) for one in lines),
+        priority_source = game if game in configs else key
+        family = [member for member in (game, *state.index.branches.get(game, ())) if member in configs]
+        result[key] = Priority(
+            weight=configs[priority_source].weight,
+            elo=min(max(known[priority_source].elo / ELO_PER_POINT, 0.0), 3.0),
+            curriculum=terms[priority_source],
+            boost=configs[priority_source].boost,
+            starvation=_starvation(state, priority_source),
+            share=max(config.weight, 1) / sum(max(configs[member].weight, 1) for member in family),
         )
-    return found
+    return result
 
 
 def _starvation(state: State, key: str) -> float:
-    """Grows while a config that has had selfplay runs none."""
-    ended = [row.at_ms for row in state.index.usage.get(key, {}).values() if row.work_type == "selfplay"]
-    if not ended or state.index.live("selfplay", key):
+    """Return the starvation term, which grows while a config that has run self-play before has no self-play jobs."""
+    end_times = [record.at_ms for record in state.index.usage.get(key, {}).values() if record.work_type == "selfplay"]
+    if not end_times or state.index.live("selfplay", key):
         return 0.0
-    return min((state.now_ms - max(ended)) / STARVED_MS, 5.0)
+    return min((state.now_ms - max(end_times)) / STARVED_MS, 5.0)
 
 
 def parts(priority: Mapping[str, Priority]) -> dict[str, float]:
-    """The share of each config beside the others, with a floor so that none starves."""
-    floor = FLOOR * sum(one.sum for one in priority.values()) / max(len(priority), 1) or 1.0
-    return {key: max(one.sum, floor) * one.share for key, one in priority.items()}
+    """Return the relative share of each config, with a minimum so that no config starves."""
+    minimum = FLOOR * sum(terms.sum for terms in priority.values()) / max(len(priority), 1) or 1.0
+    return {key: max(terms.sum, minimum) * terms.share for key, terms in priority.items()}
 
 
 class Claims:
-    """What each of several has used of something, beside the part that it should have."""
+    """Tracks how much of a resource each consumer has used, relative to its fair share."""
 
     def __init__(self, part: Callable[[str], float]) -> None:
         self._part = part
         self._total = 0.0
-        #: of all who share
+        #: The sum of the weights of all registered consumers.
         self.parts = 0.0
         self.used: dict[str, float] = {}
 
     def use(self, name: str, cost: float) -> None:
-        """Count something; who has used anything or waits is one of those that share."""
+        """Add to a consumer's usage and register the consumer. A waiting consumer is registered with cost 0."""
         if name not in self.used:
             self.used[name] = 0.0
             self.parts += self._part(name)
@@ -108,41 +113,44 @@ class Claims:
         self._total += cost
 
     def wanted(self, name: str) -> float:
-        """The share of one among those that share, as a part of 1."""
+        """Return a consumer's share as a fraction of the shares of all registered consumers."""
         self.use(name, 0.0)
         return self._part(name) / self.parts
 
     def fair(self, name: str) -> float:
-        """What one would have used by its part."""
+        """Return the part of the total usage that a consumer is entitled to."""
         return self._total * self.wanted(name)
 
     def had(self, name: str) -> float:
-        """What one has used, beside its part."""
+        """Return the ratio of a consumer's usage to its fair usage."""
         return self.used.get(name, 0.0) / max(self.fair(name), 1.0)
 
     def is_over(self, name: str) -> bool:
-        """Whether one has used a job's time more than its part; less is chance."""
+        """Return whether a consumer exceeds its fair usage by more than one job's time. A smaller excess is noise."""
         return self.used.get(name, 0.0) - self.fair(name) > EXPECTED_MS
 
     @property
     def level(self) -> float:
-        """What has been used beside all parts: what each would have had of a part of 1."""
+        """The total usage divided by the total weight, which is the fair usage of a consumer with weight 1."""
         return self._total / self.parts
 
     def weighted(self, name: str) -> float:
-        """What one has used beside its part, in the order of `had`; it does not change with what others use."""
+        """Return a consumer's usage divided by its weight.
+
+        This sorts consumers in the same order as `had`, but does not change when other consumers' usage does.
+        """
         return self.used.get(name, 0.0) / self._part(name)
 
     def over_until(self, name: str) -> float:
-        """The level at which one that is over its part is so no longer."""
+        """Return the `level` at which a consumer no longer exceeds its share."""
         return (self.used[name] - EXPECTED_MS) / self._part(name)
 
 
 class Running:
-    """The machine time of running jobs. It is kept in step with them, since there may be tens of thousands."""
+    """The machine time of running jobs. It is updated incrementally, because there may be tens of thousands of jobs."""
 
     def __init__(self, jobs: Iterable[Job] = ()) -> None:
-        #: by what they are, on how many GPUs, and shared by how many: the jobs and the times of their grants
+        #: The grant time of each job, grouped by work type, config, number of GPUs and number of jobs per GPU.
         self._since: dict[tuple[str, str, int, int], dict[str, int]] = {}
         for job in jobs:
             self.add(job)
@@ -157,7 +165,7 @@ class Running:
             del self._since[kind]
 
     def costs(self, now_ms: int) -> Iterator[tuple[bool, str, str, float]]:
-        """Whether on GPUs, the type of work, the config, and the machine time."""
+        """Yield (uses GPUs, work type, config, machine time) for each group of running jobs."""
         latest = now_ms - EXPECTED_MS
         for (work_type, config, gpus, sharers), since in self._since.items():
             spent_ms = len(since) * now_ms - sum([at if at < latest else latest for at in since.values()])
@@ -169,23 +177,23 @@ def _kind(job: Job) -> tuple[str, str, int, int]:
 
 
 class Urgency(NamedTuple):
-    """Where an item stands among others, the least first."""
+    """A sort key for work items. Lower values are scheduled first."""
 
-    #: up to `Awaited.TRAINING`, which all the rest have: before any share is compared
+    #: The critical path rank, which is compared before fair shares. It is capped at `Awaited.TRAINING`.
     first: Awaited
-    #: negative
+    #: The negated priority of the work item.
     priority: int
     waits: Awaited
 
 
 class Balance:
-    """Machine time used lately, on GPUs and on CPU slots apart, and who has had less than its share."""
+    """Compares the recent usage of work types and configs with their fair shares, separately for GPUs and CPUs."""
 
     def __init__(self, state: State, running: Running, share: Mapping[str, float] | None = None) -> None:
         share = parts(priorities(state)) if share is None else share
         self.state = state
         self._now_ms = state.now_ms
-        #: what people gave a higher priority than any test or training has goes before these
+        #: A work item whose priority exceeds that of every gating and training stage is scheduled ahead of them.
         self._highest = max(
             (max(c.gate.stage.priority, c.training.stage.priority) for c in state.configs().values()), default=1_000
         )
@@ -193,8 +201,8 @@ class Balance:
         self.configs: dict[tuple[bool, str], Claims] = defaultdict(
             lambda: Claims(lambda config: share.get(config, PRIORITY))
         )
-        for row in state.usage.values():
-            self._use(row.on_gpu, row.work_type, row.config, usage.recent_ms(row, state.now_ms))
+        for record in state.usage.values():
+            self._use(record.on_gpu, record.work_type, record.config, usage.recent_ms(record, state.now_ms))
         for on_gpu, work_type, config, cost_ms in running.costs(state.now_ms):
             self._use(on_gpu, work_type, config, cost_ms)
         for work_type, config, group in state.index.groups():
@@ -202,7 +210,7 @@ class Balance:
                 self._use(state.needs_of(state.work[name].spec).gpus > 0, work_type, config, 0.0)
 
     def add(self, job: Job) -> None:
-        """Count a job that runs or is about to."""
+        """Charge the usage of a job that is running or about to start."""
         cost = usage.cost_ms(job, max(self._now_ms, job.granted_at_ms + EXPECTED_MS))
         self._use(bool(job.gpus), job.work_type, job.config, cost)
 
@@ -211,22 +219,24 @@ class Balance:
         self.configs[on_gpu, work_type].use(config, cost_ms)
 
     def is_over(self, work_type: str, *, on_gpu: bool) -> bool:
-        """Whether a kind of work has had more than its share."""
+        """Return whether a work type has exceeded its fair share."""
         return self.types[on_gpu].is_over(work_type)
 
-    def place(self, row: Work) -> Urgency:
-        """Where an item stands by itself: no share changes it."""
-        waits, priority = awaited(self.state, row), row.spec.priority
-        first = Awaited.VERDICT if priority > self._highest else min(waits, Awaited.TRAINING)
-        return Urgency(first, -priority, waits)
+    def place(self, item: Work) -> Urgency:
+        """Return the part of a work item's sort key that does not depend on fair shares."""
+        blocked_result, priority = awaited(self.state, item), item.spec.priority
+        critical_rank = Awaited.VERDICT if priority > self._highest else min(blocked_result, Awaited.TRAINING)
+        return Urgency(critical_rank, -priority, blocked_result)
 
-    def urgency(self, row: Work, *, on_gpu: bool) -> tuple[float, ...]:
-        """The least goes first: what a verdict or a model waits for, then who is within its share, of these by
-        priority, then by what waits for it, then who has least of its share.
+    def urgency(self, item: Work, *, on_gpu: bool) -> tuple[float, ...]:
+        """Return the full sort key of a work item. Lower keys are scheduled first.
 
-        Types are compared before configs: the only config of a type has had all of that type's time.
+        Items that block a gating decision or the next model come first, then items within their fair share. Ties are
+        broken by priority, then by the result that the item blocks, then by the lowest usage relative to the share.
+
+        Work types are compared before configs, because a work type's only config always has all of that type's usage.
         """
-        spec, place = row.spec, self.place(row)
+        spec, rank = item.spec, self.place(item)
         types, configs = self.types[on_gpu], self.configs[on_gpu, spec.work_type]
-        over = place.first is Awaited.TRAINING and types.is_over(spec.work_type), configs.is_over(spec.config)
-        return place.first, *over, *place[1:], types.had(spec.work_type), configs.had(spec.config), row.seq
+        over_share = rank.first is Awaited.TRAINING and types.is_over(spec.work_type), configs.is_over(spec.config)
+        return rank.first, *over_share, *rank[1:], types.had(spec.work_type), configs.had(spec.config), item.seq

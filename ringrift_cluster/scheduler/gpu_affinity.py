@@ -1,6 +1,6 @@
-"""Which GPUs suit which boards: the weakest the smallest ones, the strongest the largest.
+"""Matches GPUs to board sizes: the weakest GPUs get the smallest boards, and the strongest get the largest.
 
-Each size of board has as much of what all GPUs can do as its configs weigh.
+Each board size receives a part of the total GPU throughput that is proportional to the weights of its configs.
 """
 
 from __future__ import annotations
@@ -14,79 +14,80 @@ from typing import NamedTuple
 
 from executors.jobs.templates import board_of
 
-#: the width of boards whose names do not tell it: of a square with as many cells
+#: For boards whose name does not include a width, the width of a square with the same number of cells.
 WIDTHS = {"hexagonal": 22}
-#: less of a GPU is none
+#: A smaller fraction of a GPU is treated as zero.
 ROUNDING = 1e-6
-#: the boards of items that people queue where no config has settings
+#: Default config weights for user-submitted work items, used if no GPU config has settings.
 USUAL = {"hex8_2p": 1, "square8_2p": 1, "square19_2p": 1, "hexagonal_2p": 1}
 
 
 class Suited(NamedTuple):
-    """The GPUs that suit a size of board."""
+    """The range of GPUs that is preferred for a board size."""
 
-    #: the power of the weakest and of the strongest
+    #: The power ratings of the weakest and the strongest GPU in the range.
     least: int
     most: int
-    #: the time on GPUs that its configs need, beside others that weigh as much: less on strong ones
+    #: The GPU time that these configs need relative to other configs of equal weight. It is lower on stronger GPUs.
     time: float
 
     def misses(self, power: int) -> int:
-        """How much stronger or weaker a GPU is than these."""
+        """Return how far a GPU's power is outside this range, or 0 if it is inside."""
         return max(self.least - power, power - self.most, 0)
 
 
 @lru_cache(4096)
 def size_of(config: str) -> int:
-    """The size of a config's board as its name tells it; 0 when it does not. One more is twice as many cells."""
+    """Infer the board size class from a config's name, or return 0. The cell count doubles with each class."""
     board = board_of(config).get("board", "")
-    found = re.search(r"[0-9]{1,3}$", board)
-    width = WIDTHS.get(board, int(found[0]) if found else 0)
+    match = re.search(r"[0-9]{1,3}$", board)
+    width = WIDTHS.get(board, int(match[0]) if match else 0)
     return round(2 * math.log2(width)) if width > 1 else 0
 
 
 def suitable_gpus(weights: Mapping[str, int], powers: Mapping[int, int]) -> dict[int, Suited]:
-    """For each size of board its GPUs, when there are several sizes.
+    """Return the preferred GPUs for each board size. The result is empty unless there are several board sizes.
 
-    `weights` has the configs that play on GPUs, `powers` how many GPUs have which power.
+    `weights` holds the weight of each config that runs self-play on GPUs. `powers` maps a power rating to the number of
+    GPUs with that rating.
     """
     sizes: Counter[int] = Counter()
     for config, weight in weights.items():
         sizes[size_of(config)] += max(weight, 1)
     del sizes[0]
-    left = {power: float(count) for power, count in sorted(powers.items()) if count}
-    if len(sizes) < 2 or not left:
+    unassigned = {power: float(count) for power, count in sorted(powers.items()) if count}
+    if len(sizes) < 2 or not unassigned:
         return {}
-    gpus, able = sum(left.values()), sum(count * speed(power) for power, count in left.items())
-    found = {}
+    gpus, total_throughput = sum(unassigned.values()), sum(count * speed(power) for power, count in unassigned.items())
+    ranges = {}
     for size, weight in sorted(sizes.items()):
-        part = weight / sizes.total()
-        kinds, taken = _take(left, part * able)
-        found[size] = Suited(kinds[0], kinds[-1], taken / gpus / part)
-    return found
+        fraction = weight / sizes.total()
+        assigned_powers, gpu_count = _take(unassigned, fraction * total_throughput)
+        ranges[size] = Suited(assigned_powers[0], assigned_powers[-1], gpu_count / gpus / fraction)
+    return ranges
 
 
 def speed(power: int) -> float:
-    """About how fast a GPU plays beside others."""
+    """Estimate the relative self-play speed of a GPU from its power rating."""
     return math.sqrt(power)
 
 
-def _take(left: dict[int, float], able: float) -> tuple[list[int], float]:
-    """Take the weakest GPUs that can do so much together: their kinds, and how many they are.
+def _take(left: dict[int, float], throughput: float) -> tuple[list[int], float]:
+    """Assign the weakest GPUs that together provide the given throughput. Return their power ratings and their count.
 
-    A kind that is shared with larger boards is left to them.
+    A power rating that is shared with larger boards is omitted from the result, unless it is the only one.
     """
-    kinds, taken = [], 0.0
+    assigned_powers, gpu_count = [], 0.0
     for power in list(left):
-        part = min(left[power], able / speed(power))
-        kinds.append(power)
-        taken += part
-        able -= part * speed(power)
-        left[power] -= part
+        count = min(left[power], throughput / speed(power))
+        assigned_powers.append(power)
+        gpu_count += count
+        throughput -= count * speed(power)
+        left[power] -= count
         if left[power] > ROUNDING:
-            return kinds[:-1] or kinds, taken
+            return assigned_powers[:-1] or assigned_powers, gpu_count
         if len(left) > 1:
             del left[power]
-        if able <= ROUNDING:
+        if throughput <= ROUNDING:
             break
-    return kinds, taken
+    return assigned_powers, gpu_count

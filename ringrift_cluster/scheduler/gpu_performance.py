@@ -1,7 +1,8 @@
-"""Relative power of GPUs: from a table of known chips, else from the memory.
+"""Rates the relative power of GPUs from a table of known models, or from their memory size if they are not listed.
 
-The table has the chips that were sold when it was made. A chip that is missing is newer and is rated by its memory like
-the newest generation. Names are matched by whole words: an RTX A1000 is no A100.
+The table covers the GPUs that were on sale when it was written. An unlisted GPU is assumed to be newer, and is rated by
+its memory as if it belonged to the latest generation. Names are matched by whole words, so an RTX A1000 does not match
+A100.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from statemachine.types import Gpu
 
 GIB = 1 << 30
 
-#: by words of the driver's name, the first match wins; about its FP16 tensor TFLOPS (sparse where it can), less where
-#: its memory is slow for them
+#: Words in the GPU name that the driver reports, and the GPU's rating. The first match wins. A rating approximates FP16
+#: tensor TFLOPS (sparse if supported), reduced for GPUs that are limited by memory bandwidth.
 GPU_POWER: tuple[tuple[str, int], ...] = (
-    # data centers
+    # Data center GPUs
     ("GB300", 5000),
     ("B300", 5000),
     ("GB200", 4800),
@@ -56,7 +57,7 @@ GPU_POWER: tuple[tuple[str, int], ...] = (
     ("MI250", 360),
     ("MI210", 180),
     ("MI100", 180),
-    # workstations
+    # Workstation GPUs
     ("PRO 6000", 1000),
     ("PRO 5000", 500),
     ("PRO 4500", 400),
@@ -94,7 +95,7 @@ GPU_POWER: tuple[tuple[str, int], ...] = (
     ("RTX 5000", 89),
     ("RTX 4000", 57),
     ("RTX 3000", 42),
-    # consumer cards
+    # Consumer GPUs
     ("5090", 419),
     ("5080", 300),
     ("5070", 200),
@@ -114,47 +115,47 @@ GPU_POWER: tuple[tuple[str, int], ...] = (
     ("2070", 70),
     ("2060", 52),
     ("2050", 34),
-    # chips that share the memory of their machine
+    # GPUs that share system memory
     ("GB10", 200),
     ("THOR", 200),
     ("ORIN", 42),
     ("XAVIER", 22),
 )
-#: what a variant is worth beside the chip it is named after
+#: The power of each variant relative to its base model.
 VARIANTS = (("TI", 1.15), ("SUPER", 1.1), ("LAPTOP", 0.6), ("MAX Q", 0.75))
-#: cards without tensor cores, which are not made any more (Kepler, Maxwell, Pascal, small Turing)
+#: Discontinued GPUs without tensor cores (Kepler, Maxwell, Pascal and low-end Turing).
 OLD = re.compile(r" (GTX|GTS?|TITAN|MX\d+|[KMP]\d{1,4}|GP100|T\d{3,4}|QUADRO|TESLA) ")
-#: worth of an unlisted card for each GiB of its memory
+#: The power rating per GiB of memory for an unlisted GPU.
 POWER_PER_GIB = 18
-#: the same where cards have much memory for what they do
+#: Lower ratings per GiB for GPU families that have a lot of memory relative to their speed.
 SLOWER_PER_GIB = (("RADEON", 5), ("ARC", 5))
-#: a chip that has the memory of its machine has this many times more of it than others
+#: A GPU that shares system memory has about this many times the memory of a comparable discrete GPU.
 SHARED = 8
-#: Apple's chips, always behind cards: by size, times a step that grows with the generation
+#: Apple chips are rated by this size factor times a factor for their generation, and always rank below discrete GPUs.
 APPLE = {"PRO": 1.5, "MAX": 2.0, "ULTRA": 2.4}
 APPLE_MOST = 19
 UNKNOWN_GPU_POWER = 10
-#: parts that a device can be divided into at the most, where that is not 7
+#: Maximum number of MIG slices for the GPUs that do not have the usual 7.
 PARTS = (("A30", 4), ("PRO 6000", 4), ("PRO 5000", 2))
 
 
 @lru_cache(4096)
 def gpu_power(name: str, memory_bytes: int = 0, *, shared: bool = False) -> int:
-    """Relative power of a GPU by the name that its driver reports. `shared`: it uses the memory of the machine."""
+    """Return the relative power of a GPU from its driver-reported name. Set `shared` if the GPU uses system memory."""
     words = f" {' '.join(re.findall(r'[A-Z0-9]+', name.upper()))} "
     if " APPLE " in words or " MPS " in words:
         return _apple(words)
     gib = memory_bytes / GIB
-    power = next((float(power) for part, power in GPU_POWER if f" {part} " in words), 0.0)
+    power = next((float(power) for keyword, power in GPU_POWER if f" {keyword} " in words), 0.0)
     if not power and OLD.search(words):
         return round(20 + gib)
     if not power:
-        per_gib = next((worth for part, worth in SLOWER_PER_GIB if f" {part} " in words), POWER_PER_GIB)
+        per_gib = next((rating for keyword, rating in SLOWER_PER_GIB if f" {keyword} " in words), POWER_PER_GIB)
         power = gib * per_gib / (SHARED if shared else 1) or UNKNOWN_GPU_POWER
     for variant, factor in VARIANTS:
         power *= factor if f" {variant} " in words else 1.0
-    if found := re.search(r" MIG (\d+)G ", words):
-        power *= int(found[1]) / next((parts for part, parts in PARTS if f" {part} " in words), 7)
+    if mig_match := re.search(r" MIG (\d+)G ", words):
+        power *= int(mig_match[1]) / next((slices for keyword, slices in PARTS if f" {keyword} " in words), 7)
     return max(round(power), 1)
 
 
@@ -165,7 +166,7 @@ def _apple(words: str) -> int:
 
 
 def gpu_powers(peer: Peer) -> Mapping[str, int]:
-    """The power of each GPU of a peer, by UUID."""
+    """Return the power rating of each GPU of a node, by UUID."""
     return {gpu.uuid: _power(gpu, peer) for gpu in peer.facts.gpus}
 
 
@@ -174,8 +175,8 @@ def _power(gpu: Gpu, peer: Peer) -> int:
     power = gpu_power(gpu.name, gpu.memory_bytes, shared=shared)
     if not gpu.part_of or " MIG " in gpu.name:
         return power
-    # The name is that of the whole device, and the memory that of this part.
-    named = re.search(r"(\d+) ?GB", gpu.name)
-    parts = sum(other.memory_bytes for other in peer.facts.gpus if other.part_of == gpu.part_of)
-    whole = max(int(named[1]) * GIB if named else 0, parts)
-    return max(round(power * gpu.memory_bytes / whole), 1) if whole else power
+    # For a partitioned GPU, the name describes the whole device, but the memory size is that of the partition.
+    memory_match = re.search(r"(\d+) ?GB", gpu.name)
+    partition_bytes = sum(other.memory_bytes for other in peer.facts.gpus if other.part_of == gpu.part_of)
+    device_bytes = max(int(memory_match[1]) * GIB if memory_match else 0, partition_bytes)
+    return max(round(power * gpu.memory_bytes / device_bytes), 1) if device_bytes else power

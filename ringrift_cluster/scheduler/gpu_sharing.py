@@ -1,10 +1,10 @@
-"""How many jobs share a GPU: as many as were measured to play more games together than one fewer.
+"""Decides how many jobs share a GPU. Jobs are added as long as each one increases the measured total throughput.
 
-Each number is measured before the next is tried, so a GPU has one job until its kind is known. A figure that is a day
-old is measured again.
+Each job count is measured before the next is tried, so an unmeasured GPU model runs one job. Measurements expire after
+one day.
 
-Configs differ in their speed and every config runs on few GPUs, so a measured speed is taken for the product of a
-config's and a GPU's, and both are fitted by medians.
+Configs differ in speed, and each config runs on only a few GPUs. A measured speed is therefore modelled as the product
+of a config factor and a GPU factor, and both factors are fitted using medians.
 """
 
 from __future__ import annotations
@@ -22,82 +22,99 @@ from statemachine.state import State
 from statemachine.types import Gpu, Needs
 from statemachine.work.eligibility import free_gpus, placement_obstacle
 
-#: types of work whose GPUs are shared so; others may share them as far as memory goes
+#: The work types whose GPU sharing is limited by measured throughput. Other types are limited by GPU memory.
 SHARING = frozenset({"selfplay", "evaluation"})
-#: what is compared: its jobs are long, so the start of a program says little
+#: The work type that is measured. Self-play jobs are long, so startup time has little effect on their speed.
 MEASURED = "selfplay"
-#: configs after which a number of sharers counts as measured, where that many play on GPUs
+#: Number of configs that must be measured for each job count, unless fewer configs run self-play on GPUs.
 ENOUGH = 4
-#: another job has to add this part
+#: An additional job must increase a GPU's total throughput by at least this factor.
 GAIN = 1.1
 FORGET_MS = 86_400_000
 ROUNDS = 3
 
 
 def most_jobs(state: State) -> Callable[[str], int]:
-    """For the name of a GPU: how many jobs share it at most. Memory and `limits` may allow fewer."""
+    """Return a function that maps a GPU name to its maximum number of jobs. Memory and `limits` may allow fewer."""
     if state.cluster.feature_level < speeds.LEVEL:
         bound = state.limits.jobs_per_gpu
         return lambda device: bound
-    rows = [row for row in state.speeds.values() if row.work_type == MEASURED and state.now_ms - row.at_ms < FORGET_MS]
-    known = tuple((row.config, (row.device, row.sharers), speeds.median(row)) for row in rows)
-    measured = _measured(state, rows)
-    rates = {gpu: rate for gpu, rate in gpu_speeds(known).items() if gpu in measured}
+    measurements = [
+        measurement
+        for measurement in state.speeds.values()
+        if measurement.work_type == MEASURED and state.now_ms - measurement.at_ms < FORGET_MS
+    ]
+    samples = tuple(
+        (measurement.config, (measurement.device, measurement.sharers), speeds.median(measurement))
+        for measurement in measurements
+    )
+    measured = _measured(state, measurements)
+    rates = {gpu: rate for gpu, rate in gpu_speeds(samples).items() if gpu in measured}
 
     @cache
-    def most(device: str) -> int:
+    def max_jobs(device: str) -> int:
         jobs = 1
         while (device, jobs) in rates:
-            more = rates.get((device, jobs + 1))
-            if more is not None and (jobs + 1) * more < GAIN * jobs * rates[device, jobs]:
+            next_rate = rates.get((device, jobs + 1))
+            if next_rate is not None and (jobs + 1) * next_rate < GAIN * jobs * rates[device, jobs]:
                 break
             jobs += 1
         return jobs
 
-    return most
+    return max_jobs
 
 
-def _measured(state: State, rows: Sequence[Speed]) -> set[tuple[str, int]]:
-    """Return the pairs of GPU name and number of sharers whose speed is known well enough to compare.
+def _measured(state: State, measurements: Sequence[Speed]) -> set[tuple[str, int]]:
+    """Return the (GPU name, jobs per GPU) pairs that have enough measurements to be compared.
 
-    A config may never come to a GPU, because it is bound to other nodes or has reached its target. So a full series of
-    jobs of one config is enough too.
+    Some configs never run on a given GPU, because they are restricted to other nodes or have reached their target
+    rating. A full series of measurements from a single config is therefore also sufficient.
     """
-    playing = sum(
+    gpu_config_count = sum(
         config.enabled and config.selfplay.stock > 0 and state.needs_of(config.selfplay.stage).gpus > 0
         for config in state.configs().values()
     )
-    enough = min(ENOUGH, playing) or ENOUGH
-    configs = Counter((row.device, row.sharers) for row in rows)
-    repeated = {(row.device, row.sharers) for row in rows if len(row.games_per_hour) >= speeds.MAX_JOBS}
-    return repeated | {gpu for gpu, count in configs.items() if count >= enough}
+    required_configs = min(ENOUGH, gpu_config_count) or ENOUGH
+    configs = Counter((measurement.device, measurement.sharers) for measurement in measurements)
+    repeated = {
+        (measurement.device, measurement.sharers)
+        for measurement in measurements
+        if len(measurement.games_per_hour) >= speeds.MAX_JOBS
+    }
+    return repeated | {gpu for gpu, count in configs.items() if count >= required_configs}
 
 
 @lru_cache(4)
-def gpu_speeds(known: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tuple[str, int], float]:
-    """The speed of one job on each kind of GPU by the number of jobs there, relative to the others."""
-    of_config: dict[str, list[tuple[tuple[str, int], int]]] = defaultdict(list)
-    of_gpu: dict[tuple[str, int], list[tuple[str, int]]] = defaultdict(list)
-    for config, gpu, speed in known:
+def gpu_speeds(samples: tuple[tuple[str, tuple[str, int], int], ...]) -> dict[tuple[str, int], float]:
+    """Return the relative speed of one job for each pair of GPU name and number of jobs on that GPU."""
+    by_config: dict[str, list[tuple[tuple[str, int], int]]] = defaultdict(list)
+    by_gpu: dict[tuple[str, int], list[tuple[str, int]]] = defaultdict(list)
+    for config, gpu, speed in samples:
         if speed:
-            of_config[config].append((gpu, speed))
-            of_gpu[gpu].append((config, speed))
-    # Where a fit begins does not matter much; this is near.
-    rates = {(device, jobs): gpu_power(device) ** 0.5 / jobs for device, jobs in of_gpu}
+            by_config[config].append((gpu, speed))
+            by_gpu[gpu].append((config, speed))
+    # The fit is not sensitive to its starting point, and this estimate is close to the result.
+    rates = {(device, jobs): gpu_power(device) ** 0.5 / jobs for device, jobs in by_gpu}
     for _ in range(ROUNDS):
-        units = {config: median(speed / rates[gpu] for gpu, speed in rows) for config, rows in of_config.items()}
-        rates = {gpu: median(speed / units[config] for config, speed in rows) for gpu, rows in of_gpu.items()}
+        config_factors = {
+            config: median(speed / rates[gpu] for gpu, speed in pairs) for config, pairs in by_config.items()
+        }
+        rates = {
+            gpu: median(speed / config_factors[config] for config, speed in pairs) for gpu, pairs in by_gpu.items()
+        }
     return rates
 
 
 def target_jobs(state: State, needs: Needs) -> dict[str, int]:
-    """How many selfplay jobs with these needs each node should run when it runs nothing else."""
-    most = most_jobs(state)
-    return {peer.peer: found for peer in state.peers.values() if (found := target_of(state, peer, needs, most))}
+    """Return how many self-play jobs with these resource needs each node should run if it has no other work."""
+    max_jobs = most_jobs(state)
+    return {
+        peer.peer: job_count for peer in state.peers.values() if (job_count := target_of(state, peer, needs, max_jobs))
+    }
 
 
-def target_of(state: State, peer: Peer, needs: Needs, most: Callable[[str], int]) -> int:
-    """The same of one node."""
+def target_of(state: State, peer: Peer, needs: Needs, max_jobs: Callable[[str], int]) -> int:
+    """Return how many self-play jobs with these resource needs one node should run if it has no other work."""
     limits, facts = state.limits, peer.facts
     if placement_obstacle(peer, "selfplay", needs, (), limits) is not None:
         return 0
@@ -107,12 +124,14 @@ def target_of(state: State, peer: Peer, needs: Needs, most: Callable[[str], int]
     if needs.gpus:
         free = set(free_gpus(peer, "selfplay", needs, (), limits))
         cards = (gpu for gpu in facts.gpus if gpu.uuid in free)
-        bounds.append(sum(_on_gpu(gpu, needs, min(most(gpu.name), limits.jobs_per_gpu)) for gpu in cards) // needs.gpus)
+        bounds.append(
+            sum(_on_gpu(gpu, needs, min(max_jobs(gpu.name), limits.jobs_per_gpu)) for gpu in cards) // needs.gpus
+        )
     elif needs.cpu_slots:
         bounds.append(facts.cpu_slots // needs.cpu_slots)
     return min(bounds)
 
 
-def _on_gpu(gpu: Gpu, needs: Needs, most: int) -> int:
-    """How many jobs one GPU holds; a job that reserves no memory needs it alone."""
-    return min(most, (gpu.memory_bytes - gpu.foreign_bytes) // needs.vram_bytes) if needs.vram_bytes else 1
+def _on_gpu(gpu: Gpu, needs: Needs, max_jobs: int) -> int:
+    """Return how many jobs fit on one GPU. A job that reserves no GPU memory needs the GPU exclusively."""
+    return min(max_jobs, (gpu.memory_bytes - gpu.foreign_bytes) // needs.vram_bytes) if needs.vram_bytes else 1

@@ -1,4 +1,4 @@
-"""The nodes that take work, as placement sees them. What is found out of them is kept from one pass to the next."""
+"""Caches the scheduler's view of the schedulable nodes between scheduling passes."""
 
 from __future__ import annotations
 
@@ -21,105 +21,107 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.state import State
 from statemachine.types import Needs
 
-#: how long what follows from ended jobs and tests is kept: the shares of configs, and how many jobs share a GPU
+#: How long config shares and GPU sharing limits are cached. Both are derived from finished jobs and gating matches.
 LEARNT_MS = 10_000
-#: nodes whose jobs are counted in one pass
+#: Maximum number of nodes whose job capacity is computed in one pass.
 MAX_COUNTED = 1_000
 
 
 class _Seen(NamedTuple):
-    """A node when it was looked at."""
+    """The cached state of a node."""
 
     peer: Peer
-    #: changes whenever its jobs or its failures do
+    #: A fingerprint that changes whenever the node's jobs or failure count change.
     mark: tuple[int, str, int, int]
-    #: those that count: none where it takes no work
+    #: The node's jobs. Empty if the node is not schedulable.
     jobs: Sequence[Job]
 
 
 class Nodes:
-    """The nodes that are there and take work, and what their jobs have used."""
+    """A cache of the schedulable nodes and the machine time that their jobs have used."""
 
     def __init__(self) -> None:
         self.for_work: Rooms[Demand] = Rooms(look_for_work(self._most, lambda size: self._suitable.get(size)))
         self.for_trainings: Rooms[training_placement.TrainingDemand] = Rooms(look_for_training, of_all=True)
         self._running = Running()
         self._seen: dict[str, _Seen] = {}
-        #: the share of each config
+        #: The fair share of each config.
         self.share: Mapping[str, float] = {}
-        #: by needs, how many jobs each node should run
+        #: The target number of jobs on each node, by resource needs.
         self._targets: dict[Needs, dict[str, int]] = {}
         self._measured: Callable[[str], int] = lambda device: 1
-        #: what it said
+        #: The cached results of `_measured`, by GPU name.
         self._sharing: dict[str, int] = {}
-        #: how many GPUs have which power, and which of them suit each size of board
+        #: The number of GPUs with each power rating, and the preferred GPUs for each board size.
         self._powers: Counter[int] = Counter()
         self._suitable: Mapping[int, Suited] = {}
-        #: of the configs that play on GPUs
+        #: The weights of the configs that run self-play on GPUs.
         self._weights: Mapping[str, int] = {}
-        #: the settings and the time of which all this is
+        #: The settings that the cached values were computed from, and the time of that computation.
         self._rules: tuple[object, ...] = ()
         self._learnt_ms = 0
 
     def refresh(self, state: State, *, everywhere: bool = False) -> None:
-        """A pass begins: read what has changed since the last one."""
+        """Start a scheduling pass by updating the nodes that have changed since the previous pass."""
         self.for_work.begin(everywhere=everywhere)
         self.for_trainings.begin(everywhere=everywhere)
-        index, seen = state.index, self._seen
+        index, cached = state.index, self._seen
         for name, peer in state.peers.items():
-            held = index.live_jobs.get(name, {})
+            job_names = index.live_jobs.get(name, {})
             failures = quarantine.failures(peer, state.now_ms, state.timing) if peer.failures else 0
-            # Each job has a name of its own, and the latest is the last.
-            mark = len(held), next(reversed(held), ""), index.stopping.get(name, 0), failures
-            before = seen.get(name)
-            if before is None or mark != before.mark or not _alike(peer, before.peer):
+            # Job names are unique and kept in insertion order, so the count and the last name reveal any change.
+            fingerprint = len(job_names), next(reversed(job_names), ""), index.stopping.get(name, 0), failures
+            previous = cached.get(name)
+            if previous is None or fingerprint != previous.mark or not _alike(peer, previous.peer):
                 self._write(
-                    state, name, _Seen(peer, mark, [state.jobs[job] for job in held] if _is_there(peer) else ())
+                    state,
+                    name,
+                    _Seen(peer, fingerprint, [state.jobs[job] for job in job_names] if _is_there(peer) else ()),
                 )
-        if len(seen) > len(state.peers):
-            for name in seen.keys() - state.peers.keys():
+        if len(cached) > len(state.peers):
+            for name in cached.keys() - state.peers.keys():
                 self._remove(name)
         self._learn(state)
 
     def balance(self, state: State) -> Balance:
-        """Who has had how much, with the jobs that run."""
+        """Return the fair-share usage of all work types and configs, including running jobs."""
         return Balance(state, self._running, self.share)
 
     def target_jobs(self, state: State, needs: Needs) -> int:
-        """How many selfplay jobs with these needs the nodes should run when they run nothing else.
+        """Return how many self-play jobs with these resource needs the cluster should run if it has no other work.
 
-        Of a large fleet that is new here, some nodes are counted in the next passes.
+        If many nodes are not cached yet, some of them are counted only in later passes.
         """
-        known = self._targets.setdefault(needs, {})
-        if len(known) < len(self._seen):
-            for name in list(islice((name for name in self._seen if name not in known), MAX_COUNTED)):
-                known[name] = target_of(state, self._seen[name].peer, needs, self._most)
-        return sum(known.values())
+        targets = self._targets.setdefault(needs, {})
+        if len(targets) < len(self._seen):
+            for name in list(islice((name for name in self._seen if name not in targets), MAX_COUNTED)):
+                targets[name] = target_of(state, self._seen[name].peer, needs, self._most)
+        return sum(targets.values())
 
-    def _write(self, state: State, name: str, now: _Seen) -> None:
+    def _write(self, state: State, name: str, entry: _Seen) -> None:
         if name in self._seen:
             self._remove(name)
-        self._seen[name] = now
-        for job in now.jobs:
+        self._seen[name] = entry
+        for job in entry.jobs:
             self._running.add(job)
-        if _is_there(now.peer):
-            self._powers.update(gpu_powers(now.peer).values())
-            self.for_work.write(name, now.peer, now.jobs)
-            self.for_trainings.write(name, now.peer, now.jobs)
+        if _is_there(entry.peer):
+            self._powers.update(gpu_powers(entry.peer).values())
+            self.for_work.write(name, entry.peer, entry.jobs)
+            self.for_trainings.write(name, entry.peer, entry.jobs)
 
     def _remove(self, name: str) -> None:
-        gone = self._seen.pop(name)
-        for job in gone.jobs:
+        entry = self._seen.pop(name)
+        for job in entry.jobs:
             self._running.remove(job)
-        if _is_there(gone.peer):
-            self._powers.subtract(gpu_powers(gone.peer).values())
-        for known in self._targets.values():
-            known.pop(name, None)
+        if _is_there(entry.peer):
+            self._powers.subtract(gpu_powers(entry.peer).values())
+        for targets in self._targets.values():
+            targets.pop(name, None)
         self.for_work.remove(name)
         self.for_trainings.remove(name)
 
     def _learn(self, state: State) -> None:
-        """Look again at what changes slowly, and after a setting was changed."""
+        """Recompute config shares and GPU preferences if the settings have changed or the cache has expired."""
         rules = state.limits, state.timing, state.configs()
         changed = len(self._rules) != len(rules) or any(a is not b for a, b in zip(rules, self._rules, strict=True))
         weights = _weights(state)
@@ -139,9 +141,9 @@ class Nodes:
             self.for_trainings.forget()
 
     def time(self, config: str) -> float:
-        """The time on GPUs that a config needs for its share, beside others."""
-        suited = self._suitable.get(size_of(config)) if config in self._weights else None
-        return suited.time if suited else 1.0
+        """Return the GPU time that a config needs for its share, relative to other configs."""
+        gpu_range = self._suitable.get(size_of(config)) if config in self._weights else None
+        return gpu_range.time if gpu_range else 1.0
 
     def _most(self, device: str) -> int:
         if device not in self._sharing:
@@ -150,7 +152,7 @@ class Nodes:
 
 
 def _weights(state: State) -> Mapping[str, int]:
-    """Of the configs that play on GPUs."""
+    """Return the weights of the enabled configs that run self-play on GPUs."""
     enabled = {key: config for key, config in state.configs().items() if config.enabled}
     return {key: config.weight for key, config in enabled.items() if state.needs_of(config.selfplay.stage).gpus}
 
@@ -160,7 +162,7 @@ def _is_there(peer: Peer) -> bool:
 
 
 def _alike(a: Peer, b: Peer) -> bool:
-    """Whether two rows of a node say the same to placement; heartbeats write the others."""
+    """Return whether two records of a node are equivalent for scheduling. Heartbeats also update unrelated fields."""
     return a is b or (
         a.facts is b.facts
         and a.status is b.status
@@ -178,7 +180,7 @@ _known: WeakKeyDictionary[State, Nodes] = WeakKeyDictionary()
 
 
 def nodes_of(state: State) -> Nodes:
-    """What was found out of the nodes of this state."""
+    """Return the node cache for a cluster state, creating it on first use."""
     nodes = _known.get(state)
     if nodes is None:
         nodes = _known[state] = Nodes()

@@ -1,8 +1,8 @@
-"""The node and the GPUs that suit an item best, of those that are free.
+"""Selects the best available node and GPUs for a work item.
 
-With a GPU: an idle one first, then the one with the fewest jobs; of these one that suits the size of the board, then
-the strongest. Without: a machine that has no GPU, then the one with the most free slots. Of machines that are as free,
-a loaded one comes last. Trainings have rules of their own, in `training_placement`.
+GPU work prefers the GPU with the fewest jobs, then a GPU that matches the board size, then the strongest GPU. CPU work
+prefers a node without GPUs, then the node with the most free slots. Among equally free nodes, a heavily loaded node
+comes last. Training jobs follow separate rules; see `training_placement`.
 """
 
 from __future__ import annotations
@@ -27,44 +27,45 @@ from statemachine.types import Needs
 from statemachine.work.eligibility import WHOLE_GPU_TYPES, placeable_gpus, placement_obstacle
 from statemachine.work.project_versions import lacked_of
 
-#: nodes with inputs of an item that are compared, where several suit it equally well
+#: Maximum number of equally suitable nodes that are compared by how many of a work item's inputs they store.
 MAX_ALIKE = 64
-#: kinds of demands for which the nodes are kept in order; one that was not asked for longest makes way
+#: Maximum number of demands with a cached node ranking. The least recently used ranking is evicted.
 MAX_DEMANDS = 32
-#: looks at a node in one pass; where more have changed at once, as for a new leader, the others follow in the next ones
+#: Maximum number of node evaluations per pass. If more nodes have changed, such as after a failover, the rest are
+#: evaluated in later passes.
 MAX_LOOKS = 256
-#: a machine is loaded when its cores are so busy, or when less than this part of its memory is free
+#: A node is heavily loaded if its CPU usage reaches this percentage or less than this fraction of its memory is free.
 BUSY_PERCENT, FREE_PART = 80, 0.1
 
 
 @dataclass(frozen=True, slots=True)
 class NodeRoom:
-    """A node and its GPUs for an item, free once these jobs have ended, and for people what speaks for it."""
+    """A node and GPUs allocated to a work item, the jobs that must finish first, and the reason for the choice."""
 
     peer: Peer
     gpus: tuple[str, ...]
     jobs: tuple[Job, ...]
     reason: str
-    #: whether a board of the item's size should have such GPUs
+    #: Whether the GPUs are in the preferred range for the work item's board size.
     suits: bool = True
 
 
 class Demand(NamedTuple):
-    """What an item needs of a node; if no node suits one item, none suits others with the same demand."""
+    """A work item's requirements on a node. If no node fits one item, no node fits any item with the same demand."""
 
-    #: of the types that are placed alike
+    #: The work type if it needs whole GPUs. Empty for all other types, which follow the same placement rules.
     work_type: str
     needs: Needs
-    #: whether it shares a GPU only where that was measured to gain something
+    #: Whether the item shares a GPU only if sharing was measured to increase throughput.
     measured: bool
-    #: of its board, see `size_of`; 0 where it needs no GPU
+    #: The board size class (see `size_of`), or 0 if the item needs no GPU.
     size: int = 0
-    #: programs that some node lacks
+    #: The required programs that are missing on at least one node.
     lacked: tuple[str, ...] = ()
 
 
 def demand_of(state: State, work_type: str, config: str, needs: Needs, template: str) -> Demand:
-    """What items of this type and config with these needs and program ask of a node."""
+    """Return the demand of work items with the given type, config, resource needs and template."""
     measured = work_type in SHARING and needs.gpus == 1 and state.config(config) is not None
     kind = work_type if work_type in WHOLE_GPU_TYPES else ""
     size = size_of(config) if needs.gpus else 0
@@ -72,63 +73,63 @@ def demand_of(state: State, work_type: str, config: str, needs: Needs, template:
 
 
 def is_loaded(peer: Peer) -> bool:
-    """Whether a machine has little left for another job, whoever uses it."""
+    """Return whether a node is short of CPU or memory, including usage by processes outside the cluster."""
     if not (load := peer.load):
         return False
     return load.cpu_busy_percent >= BUSY_PERCENT or load.ram_free_bytes < FREE_PART * peer.facts.ram_bytes
 
 
 class NodeOffer(NamedTuple):
-    """What a node has for an item, and what it costs beside others: the least is taken."""
+    """The resources that a node can offer to a work item, and their cost. The offer with the lowest cost wins."""
 
     gpus: tuple[str, ...]
     jobs: tuple[Job, ...]
-    #: ends with the power of the GPUs, negative
+    #: A sort key whose last element is the negated power of the GPUs.
     cost: tuple[int, ...]
     suits: bool = True
 
 
 D = TypeVar("D", bound=Hashable)
-#: what a node that holds these jobs has for a demand
+#: A function that returns a node's offer for a demand, given the node's current jobs.
 Look = Callable[[State, D, Peer, Sequence[Job]], NodeOffer | None]
-#: the place of a node among the others: whether it failed often and the cost, its free slots (negative), its failures
+#: A node's sort key: (whether it fails often, offer cost), negated free slots, failure count and name.
 Place = tuple[tuple[int, ...], int, int, str]
 
 
 def place_of(state: State, peer: Peer, jobs: Sequence[Job], offer: NodeOffer) -> Place:
     failures = quarantine.failures(peer, state.now_ms, state.timing)
     slots = peer.facts.cpu_slots - sum(job.needs.cpu_slots for job in jobs)
-    # A few failures are chance.
+    # Penalize only nodes with at least 4 recent failures, because a few failures can happen by chance.
     return (failures.bit_length() > 2, *offer.cost), -slots, failures, peer.peer
 
 
 @dataclass(slots=True)
 class _Ranking:
-    """What the nodes have for one demand, best first."""
+    """The offers of all nodes for one demand, best first."""
 
     order: SortedTuples[Place] = field(default_factory=SortedTuples)
     offers: dict[str, tuple[Place, NodeOffer]] = field(default_factory=dict)
-    #: nodes that have to be looked at
+    #: The nodes whose offers must be recomputed.
     changed: dict[str, None] = field(default_factory=dict)
 
 
 class Rooms(Generic[D]):
-    """What nodes have for each demand. It is kept: a node is looked at again only after something there changed."""
+    """Caches each node's offer for each demand. An offer is recomputed only after its node has changed."""
 
     def __init__(self, look: Look[D], *, of_all: bool = False) -> None:
         self.look = look
-        #: whether the best of all nodes is wanted, not that of the nodes that were looked at so far
+        #: Whether `best` returns a result only after all changed nodes have been evaluated.
         self._of_all = of_all
         self._peers: dict[str, Peer] = {}
         self._jobs: dict[str, Sequence[Job]] = {}
-        #: nodes of which this pass expects other jobs than they have
+        #: The expected jobs of the nodes that the current pass has planned changes for.
         self._planned: dict[str, Sequence[Job]] = {}
         self._rankings: dict[D, _Ranking] = {}
         self._looks = 0
         self._holders: dict[tuple[str, ...], Counter[str]] = {}
 
     def begin(self, *, everywhere: bool = False) -> None:
-        """A pass begins: what the last one planned has happened by now, or does not."""
+        """Start a scheduling pass, discarding the previous pass's plans, which have been applied or dropped by now."""
         for name in self._planned:
             self._changed(name)
         self._planned.clear()
@@ -136,53 +137,60 @@ class Rooms(Generic[D]):
         self._looks = sys.maxsize if everywhere else MAX_LOOKS
 
     def forget(self) -> None:
-        """The rules have changed: everything has to be looked at again."""
+        """Discard all cached rankings. Call this after the scheduling rules have changed."""
         self._rankings.clear()
 
     def write(self, name: str, peer: Peer, jobs: Sequence[Job]) -> None:
-        """A node, and what it holds."""
+        """Add or update a schedulable node and its jobs."""
         self._peers[name], self._jobs[name] = peer, jobs
         self._changed(name)
 
     def remove(self, name: str) -> None:
-        """A node takes no work."""
+        """Remove a node that is no longer schedulable."""
         if self._peers.pop(name, None) is not None:
             del self._jobs[name]
             self._changed(name)
 
     def jobs(self, name: str) -> Sequence[Job]:
-        """What a node holds, or is about to."""
+        """Return a node's jobs, including the changes planned in the current pass."""
         return self._planned[name] if name in self._planned else self._jobs[name]
 
     def plan(self, name: str, jobs: Sequence[Job]) -> None:
-        """A node is about to hold these jobs."""
+        """Record the jobs that a node is expected to have after the current pass."""
         self._planned[name] = jobs
         self._changed(name)
 
-    def best(self, state: State, demand: D, row: Work) -> NodeRoom | None:
-        """The best room for an item. A node on which it failed comes last; of equal ones, who has its inputs."""
+    def best(self, state: State, demand: D, item: Work) -> NodeRoom | None:
+        """Return the best allocation for a work item, or None if there is none.
+
+        Nodes on which the item has already failed come last. Ties go to the node that stores the most inputs.
+        """
         ranking = self._ranking(state, demand)
-        best = next((place for place in ranking.order if place[-1] not in row.failed_on), ranking.order.first())
+        best = next((rank for rank in ranking.order if rank[-1] not in item.failed_on), ranking.order.first())
         if best is None or (self._of_all and ranking.changed):
             return None
-        local = self._local(state, row.reads)
-        holders = (ranking.offers[name][0] for name in local if name in ranking.offers and name not in row.failed_on)
-        alike = (place for place in holders if place[0] == best[0])
-        _, slots, failures, name = min([best, *islice(alike, MAX_ALIKE)], key=lambda one: (-local.get(one[-1], 0), one))
+        local_inputs = self._local(state, item.reads)
+        holders = (
+            ranking.offers[name][0] for name in local_inputs if name in ranking.offers and name not in item.failed_on
+        )
+        tied = (rank for rank in holders if rank[0] == best[0])
+        _, slots, failures, name = min(
+            [best, *islice(tied, MAX_ALIKE)], key=lambda key: (-local_inputs.get(key[-1], 0), key)
+        )
         offer = ranking.offers[name][1]
-        reason = f"power={-offer.cost[-1]} local_inputs={local.get(name, 0)} room={-slots} failures={failures}"
+        reason = f"power={-offer.cost[-1]} local_inputs={local_inputs.get(name, 0)} room={-slots} failures={failures}"
         return NodeRoom(self._peers[name], offer.gpus, offer.jobs, reason, offer.suits)
 
     def _changed(self, name: str) -> None:
         for ranking in self._rankings.values():
-            known = ranking.offers.pop(name, None)
-            if known is not None:
-                ranking.order.discard(known[0])
+            entry = ranking.offers.pop(name, None)
+            if entry is not None:
+                ranking.order.discard(entry[0])
             ranking.changed[name] = None
 
     def _ranking(self, state: State, demand: D) -> _Ranking:
-        """The nodes in order, after a look at those that have changed."""
-        # What was asked for last is the last one.
+        """Return the node ranking for a demand, after re-evaluating the nodes that have changed."""
+        # Reinsert the ranking to keep the dictionary in least-recently-used order.
         ranking = self._rankings.pop(demand, None) or _Ranking(changed=dict.fromkeys(self._peers))
         self._rankings[demand] = ranking
         if len(self._rankings) > MAX_DEMANDS:
@@ -196,30 +204,30 @@ class Rooms(Generic[D]):
             jobs = self.jobs(name)
             offer = self.look(state, demand, peer, jobs)
             if offer is not None:
-                place = place_of(state, peer, jobs, offer)
-                ranking.offers[name] = place, offer
-                ranking.order.add(place)
+                rank = place_of(state, peer, jobs, offer)
+                ranking.offers[name] = rank, offer
+                ranking.order.add(rank)
         return ranking
 
     def _local(self, state: State, inputs: tuple[str, ...]) -> Mapping[str, int]:
-        """How many of these inputs each node has."""
-        found = self._holders.get(inputs)
-        if found is None:
+        """Count how many of the given input artifacts each node stores."""
+        counts = self._holders.get(inputs)
+        if counts is None:
             artifacts = (state.artifacts.get(digest) for digest in set(inputs))
-            found = Counter(holder for one in artifacts if one is not None for holder in one.holders)
-            self._holders[inputs] = found
-        return found
+            counts = Counter(holder for artifact in artifacts if artifact is not None for holder in artifact.holders)
+            self._holders[inputs] = counts
+        return counts
 
 
-def look_for_work(most: Callable[[str], int], suitable: Callable[[int], Suited | None]) -> Look[Demand]:
-    """What a node has for ordinary work.
+def look_for_work(max_jobs: Callable[[str], int], suitable: Callable[[int], Suited | None]) -> Look[Demand]:
+    """Return a function that computes a node's offer for work that has no reservation.
 
-    `most` says how many jobs share each kind of GPU at most, `suitable` which GPUs suit a size of board.
+    `most` returns the maximum number of jobs for a GPU name. `suitable` returns the preferred GPUs for a board size.
     """
 
     def look(state: State, demand: Demand, peer: Peer, jobs: Sequence[Job]) -> NodeOffer | None:
         needs = demand.needs
-        # The type matters only to a job that needs whole GPUs.
+        # The work type matters only for jobs that need whole GPUs.
         if placement_obstacle(peer, demand.work_type, needs, jobs, state.limits, demand.lacked) is not None:
             return None
         loaded = is_loaded(peer)
@@ -230,25 +238,25 @@ def look_for_work(most: Callable[[str], int], suitable: Callable[[int], Suited |
         free = placeable_gpus(peer, demand.work_type, needs, jobs, state.limits)
         if demand.measured:
             names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
-            free = [uuid for uuid in free if sharers[uuid] < most(names[uuid])]
+            free = [uuid for uuid in free if sharers[uuid] < max_jobs(names[uuid])]
         if len(free) < needs.gpus:
             return None
-        suits = suitable(demand.size)
-        misses = {uuid: suits.misses(power[uuid]) if suits else 0 for uuid in free}
-        gpus = tuple(sorted(free, key=lambda uuid: (sharers[uuid], misses[uuid], -power[uuid]))[: needs.gpus])
-        shared, missed, strength = (sum(one[uuid] for uuid in gpus) for one in (sharers, misses, power))
-        return NodeOffer(gpus, (), (shared, loaded, missed, -strength), suits=not missed)
+        gpu_range = suitable(demand.size)
+        mismatch = {uuid: gpu_range.misses(power[uuid]) if gpu_range else 0 for uuid in free}
+        gpus = tuple(sorted(free, key=lambda uuid: (sharers[uuid], mismatch[uuid], -power[uuid]))[: needs.gpus])
+        shared, total_mismatch, strength = (sum(by_gpu[uuid] for uuid in gpus) for by_gpu in (sharers, mismatch, power))
+        return NodeOffer(gpus, (), (shared, loaded, total_mismatch, -strength), suits=not total_mismatch)
 
     return look
 
 
-def placeholder_job(state: State, row: Work, peer: str, gpus: tuple[str, ...]) -> Job:
-    """A job for a planned placement, so that the rest of the pass counts what it takes."""
+def placeholder_job(state: State, item: Work, peer: str, gpus: tuple[str, ...]) -> Job:
+    """Build a placeholder job for a planned placement, so that the rest of the pass accounts for its resources."""
     return Job(
         job="",
-        work=row.work,
-        work_type=row.spec.work_type,
-        config=row.spec.config,
+        work=item.work,
+        work_type=item.spec.work_type,
+        config=item.spec.config,
         peer=peer,
         incarnation=0,
         fence=0,
@@ -257,7 +265,7 @@ def placeholder_job(state: State, row: Work, peer: str, gpus: tuple[str, ...]) -
         granted_at_ms=state.now_ms,
         lease_ms=1,
         renewed_at_ms=0,
-        needs=state.needs_of(row.spec),
+        needs=state.needs_of(item.spec),
         timeout_ms=1,
         gpus=gpus,
     )

@@ -1,16 +1,17 @@
-"""Placement: assign pending items to nodes, the most urgent item first and to the node that suits it best.
+"""Assigns pending work items to nodes, most urgent item first.
 
-Trainings have rooms that are kept for them. Order of the other items: within a class (type and config) by priority and
-age. Between classes: what others wait for first, as `critical_path` tells; then those that have had less than their
-share of the machines, as `priorities` tells, of these by priority, and then the type and the config that have least of
-their shares. Waiting long counts too: in one pass of five, the item of a class that has waited longest counts as its
-most urgent one, unless a verdict or a training waits.
+There is one queue for each (work type, config) pair, ordered by priority and then by age. A scheduling pass first
+reserves resources for training jobs. It then repeatedly takes the most urgent of the items at the heads of the queues.
+Items on the critical path come first (see `critical_path`), then items within their fair share (see `fair_share`). Ties
+are broken by priority, and then by the lowest usage relative to the share.
 
-A large item that finds no room gets a reservation before a smaller item is placed, so that it is not overtaken forever.
-A training that has waited too long has the selfplay in its room stopped; the stopped jobs keep what they made.
+To prevent starvation, about one pass in five moves the oldest long-waiting item of each queue to its head, unless the
+current head blocks a gating decision or the next model. A large item that does not fit gets a reservation before a
+smaller item is placed, so that it is not overtaken indefinitely. If a training job has waited too long, the self-play
+jobs on its reserved resources are stopped, and their results so far are kept.
 
-Which node and GPU an item gets is told in `node_selection`, for trainings in `training_placement`. The state machine
-checks every placement again when it is committed.
+`node_selection` chooses the node and GPUs, except for training jobs, which use `training_placement`. The state machine
+validates each placement again when it is applied.
 """
 
 from __future__ import annotations
@@ -40,256 +41,277 @@ from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle
 from statemachine.work.project_versions import lacked_of
 
-#: placements in one pass
+#: Maximum number of placements in one pass.
 MAX_PLACEMENTS = 128
-#: an item that has waited so long has its turn in one pass of so many
+#: A work item that has waited for `LONG_MS` moves to the head of its queue in about one of every `TURNS` passes.
 LONG_MS, TURNS = 1_800_000, 5
-#: pending items examined in one pass; each class has its share, or the first one would use up all
+#: Maximum number of pending items examined in one pass. It is split so that one long queue cannot use all of it.
 MAX_EXAMINED = 4_096
-#: items that leave a GPU to one whose board it suits better
+#: Maximum number of items deferred while searching for an item whose board size suits the free GPU.
 MAX_PASSED = 16
-#: items without room that one pass keeps track of, and reservations that it attempts for them
+#: Maximum number of blocked items that one pass tracks, and maximum number of reservations that it attempts for them.
 MAX_BLOCKED, MAX_RESERVATIONS = 256, 16
 
 
 def place_work(state: State) -> list[Command]:
-    """Place what fits now, counting what was placed earlier in the same pass.
+    """Return placement commands for the pending work items that fit on a node now.
 
-    Runs on the consensus thread, so its work is bounded however long the queue is: each class is examined from its
-    head, and needs that no node can meet are tried once. Of the nodes it looks at those that have changed.
+    This runs on the consensus thread, so its cost must not grow with the queue length. It examines a bounded prefix of
+    each queue, tries each unsatisfiable demand once, and re-evaluates only the nodes that have changed.
     """
     return next_pass(state).commands
 
 
 def next_pass(state: State, *, everywhere: bool = False) -> Pass:
-    """What the next pass decides, in a cluster that is not paused. `everywhere`: looks at all nodes, however long."""
-    one = Pass(state, everywhere=everywhere)
+    """Compute one scheduling pass without applying it. The caller must check that the cluster is not paused.
+
+    `everywhere` removes the limit on the number of nodes that are re-evaluated, which is slow in a large cluster.
+    """
+    plan = Pass(state, everywhere=everywhere)
     groups = list(state.index.groups())
-    budgets = shares([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
-    classes = [_Class(one, *group, most).in_order() for group, most in zip(groups, budgets, strict=True)]
-    turns = Turns(one.balance)
+    scan_limits = shares([len(group.queue) for _, _, group in groups], MAX_EXAMINED)
+    queues = [_Class(plan, *group, limit).in_order() for group, limit in zip(groups, scan_limits, strict=True)]
+    heads = Turns(plan.balance)
 
-    def go_on(number: int) -> None:
-        """The next item of a class takes its place among those of the others."""
-        row = next(classes[number], None)
-        if row is not None:
-            turns.add(number, row, on_gpu=one.needs_gpu(row))
+    def advance(queue_index: int) -> None:
+        """Add a queue's next runnable item, if any, to the queue heads."""
+        item = next(queues[queue_index], None)
+        if item is not None:
+            heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
 
-    for number in range(len(classes)):
-        go_on(number)
-    while len(one.commands) < MAX_PLACEMENTS and (turn := _next_turn(one, turns)) is not None:
-        number, row, room = turn
-        if room is not None and one.reserve_before(row):
-            room = one.best_room(row)
-        if room is not None:
-            one.balance.add(one.give(row, room))
+    for queue_index in range(len(queues)):
+        advance(queue_index)
+    while len(plan.commands) < MAX_PLACEMENTS and (candidate := _next_turn(plan, heads)) is not None:
+        queue_index, item, allocation = candidate
+        if allocation is not None and plan.reserve_before(item):
+            allocation = plan.best_room(item)
+        if allocation is not None:
+            plan.balance.add(plan.give(item, allocation))
         else:
-            one.block(row)
-        go_on(number)
-    return one
+            plan.block(item)
+        advance(queue_index)
+    return plan
 
 
 class _Turn(NamedTuple):
-    """The first item of a class, and the room that it would get."""
+    """The item at the head of a queue and its best allocation, which is None if the item cannot be placed now."""
 
     number: int
     row: Work
     room: NodeRoom | None
 
 
-def _next_turn(one: Pass, turns: Turns) -> _Turn | None:
-    """Whose turn it is. A GPU for boards of another size is left to the next item with such a board, if one waits."""
+def _next_turn(plan: Pass, heads: Turns) -> _Turn | None:
+    """Remove and return the next item to place, or None if the pass is finished.
+
+    If the free GPU is a poor match for the board size of the most urgent item, prefer an equally urgent item that the
+    GPU suits.
+    """
 
     def take() -> _Turn | None:
-        taken = turns.take()
-        return _Turn(*taken, one.best_room(taken[1]) if one.could_run(taken[1]) else None) if taken else None
+        head = heads.take()
+        return _Turn(*head, plan.best_room(head[1]) if plan.could_run(head[1]) else None) if head else None
 
-    passed: list[_Turn] = []
-    turn = take()
-    while turn is not None and one.leaves(turn.row, turn.room):
-        passed.append(turn)
-        turn = take()
-        if turn is None or len(passed) > MAX_PASSED or not one.as_urgent(turn.row, passed[0].row):
-            # Nobody is there to whom it could be left.
-            turn, *passed = [*passed, turn] if turn else passed
+    deferred: list[_Turn] = []
+    candidate = take()
+    while candidate is not None and plan.leaves(candidate.row, candidate.room):
+        deferred.append(candidate)
+        candidate = take()
+        if candidate is None or len(deferred) > MAX_PASSED or not plan.as_urgent(candidate.row, deferred[0].row):
+            # There is no better match. Use the most urgent item, so that the GPU does not stay idle.
+            candidate, *deferred = [*deferred, candidate] if candidate else deferred
             break
-    for number, row, _ in passed:
-        turns.add(number, row, on_gpu=one.needs_gpu(row))
-    return turn
+    for queue_index, item, _ in deferred:
+        heads.add(queue_index, item, on_gpu=plan.needs_gpu(item))
+    return candidate
 
 
 class Pass:
-    """What one pass has found out and decided."""
+    """The working state and the decisions of one scheduling pass."""
 
     def __init__(self, state: State, *, everywhere: bool) -> None:
         self.state = state
         self.commands: list[Command] = []
-        #: who gets which room, in this order; where jobs have to end first the room is kept
+        #: The allocation of each item, in assignment order. If jobs must finish first, the allocation is a reservation.
         self.given: dict[str, NodeRoom] = {}
         nodes = nodes_of(state)
         nodes.refresh(state, everywhere=everywhere)
         self.balance = nodes.balance(state)
         self._rooms = nodes.for_work
         self._reservable = nodes.for_trainings
-        #: items that had their turn and found no room, the most urgent first
+        #: The items that did not fit on any node, most urgent first.
         self._blocked: list[Work] = []
         self._attempts = 0
         self._live = Counter({(kind, config): group.live for kind, config, group in state.index.groups()})
-        #: needs that no node can meet now
+        #: The demands that no node can currently satisfy.
         self.unmet: set[Demand] = set()
-        # Fences grow with each job, wherever it is placed, so that no class meets the turn always or never.
+        # The fencing token increases with every job. Hashing it ensures that no queue always or never hits an aging
+        # pass.
         self.old_first = seed_of(str(state.cluster.fence)) % TURNS == 0
-        # A reservation must last until jobs have ended, so the turn of old large items is a period instead of a pass.
+        # A reservation must last until jobs finish, so large items age during a time period instead of a single pass.
         self.old_large_first = state.now_ms // LONG_MS % TURNS == TURNS - 1
         self.unserved = cache(partial(availability.unserved, state))
-        kept = training_rooms(state, nodes.for_trainings, self.balance)
-        self.has_room = {training.work for training, _ in kept}
-        for training, room in kept:
-            # Where jobs have to end first, what becomes free is given to nothing else.
-            self.give(training, room)
+        reservations = training_rooms(state, nodes.for_trainings, self.balance)
+        self.has_room = {training.work for training, _ in reservations}
+        for training, allocation in reservations:
+            # If jobs must finish first, the resources that they free are not assigned to other items.
+            self.give(training, allocation)
 
-    def could_run(self, row: Work) -> bool:
-        """Whether an item lacks only a node and its inputs."""
-        return item_obstacle(row, self.state.now_ms, self.state.work.get, self._running) is None
+    def could_run(self, item: Work) -> bool:
+        """Return whether a work item is ready to run, apart from needing a node and its input files."""
+        return item_obstacle(item, self.state.now_ms, self.state.work.get, self._running) is None
 
-    def needs_gpu(self, row: Work) -> bool:
-        return self.state.needs_of(row.spec).gpus > 0
+    def needs_gpu(self, item: Work) -> bool:
+        return self.state.needs_of(item.spec).gpus > 0
 
-    def leaves(self, row: Work, room: NodeRoom | None) -> bool:
-        """Whether an item leaves its GPU to boards that it suits. What a verdict waits for takes any GPU, as does a
-        config of which nothing runs."""
-        if room is None or room.suits or not self._running(row.spec.work_type, row.spec.config):
+    def leaves(self, item: Work, allocation: NodeRoom | None) -> bool:
+        """Return whether a work item should leave its GPU to an item with a better-matching board size.
+
+        An item accepts any GPU if it is on the critical path, or if no job of its work type and config is running.
+        """
+        if allocation is None or allocation.suits or not self._running(item.spec.work_type, item.spec.config):
             return False
-        return self.balance.place(row).first >= Awaited.TRAINING
+        return self.balance.place(item).first >= Awaited.TRAINING
 
-    def as_urgent(self, row: Work, other: Work) -> bool:
-        """Whether an item may have its turn before another one of its type."""
-        kind, place = row.spec.work_type, self.balance.place
-        over = self.balance.configs[True, kind].is_over(row.spec.config)
-        return kind == other.spec.work_type and place(row) == place(other) and not over
+    def as_urgent(self, item: Work, other: Work) -> bool:
+        """Return whether a work item may be placed ahead of `other`: same type, equal urgency, and within its share."""
+        kind, place = item.spec.work_type, self.balance.place
+        over_share = self.balance.configs[True, kind].is_over(item.spec.config)
+        return kind == other.spec.work_type and place(item) == place(other) and not over_share
 
     def _running(self, work_type: str, config: str) -> int:
         return self._live[work_type, config]
 
-    def best_room(self, row: Work, unmet: set[Demand] | None = None) -> NodeRoom | None:
-        """Find room for an item. Without any, its demand is added to `unmet`, by default that of the pass."""
-        spec, unmet = row.spec, self.unmet if unmet is None else unmet
-        demand = demand_of(self.state, spec.work_type, spec.config, self.state.needs_of(spec), spec.template)
-        room = self._rooms.best(self.state, demand, row) if demand not in unmet else None
-        if room is None:
-            unmet.add(demand)
-        return room
+    def best_room(self, item: Work, unmet: set[Demand] | None = None) -> NodeRoom | None:
+        """Return the best allocation for a work item.
 
-    def block(self, row: Work) -> None:
-        """Record that an item had its turn and found no room."""
+        If there is none, add the item's demand to `unmet`, which defaults to `self.unmet`.
+        """
+        spec, unmet = item.spec, self.unmet if unmet is None else unmet
+        demand = demand_of(self.state, spec.work_type, spec.config, self.state.needs_of(spec), spec.template)
+        allocation = self._rooms.best(self.state, demand, item) if demand not in unmet else None
+        if allocation is None:
+            unmet.add(demand)
+        return allocation
+
+    def block(self, item: Work) -> None:
+        """Record that a work item did not fit on any node."""
         if len(self._blocked) < MAX_BLOCKED:
-            self._blocked.append(row)
+            self._blocked.append(item)
 
     def reserve_before(self, small: Work) -> bool:
-        """Reserve room for the blocked items that a smaller item would overtake; return whether any got some.
+        """Reserve resources for the blocked items that a smaller item would overtake. Return whether any were reserved.
 
-        Reserving only now costs nothing while the cluster is full, or while all items have the same size.
+        Reserving this late costs nothing while the cluster is full or all items have the same size.
         """
-        given, blocked, self._blocked = len(self.given), self._blocked, []
-        for row in blocked:
-            if outsizes(self.state, row, small):
-                self._reserve(row)
+        assigned_count, blocked, self._blocked = len(self.given), self._blocked, []
+        for item in blocked:
+            if outsizes(self.state, item, small):
+                self._reserve(item)
             else:
-                self._blocked.append(row)
-        return len(self.given) > given
+                self._blocked.append(item)
+        return len(self.given) > assigned_count
 
-    def _reserve(self, row: Work) -> None:
-        """Keep a room for an item, unless no node could run it even when idle."""
-        state, spec = self.state, row.spec
-        if self._attempts >= MAX_RESERVATIONS or not self.could_run(row):
+    def _reserve(self, item: Work) -> None:
+        """Reserve resources for a work item, unless no node could run it even when idle."""
+        state, spec = self.state, item.spec
+        if self._attempts >= MAX_RESERVATIONS or not self.could_run(item):
             return
         if spec.work_type in EXCLUSIVE_TYPES:
             others = (state.work[name].spec for name in self.given)
             if any((other.work_type, other.config) == (spec.work_type, spec.config) for other in others):
                 return
         self._attempts += 1
-        for node in dict.fromkeys(room.peer.peer for room in self.given.values()):
+        for node in dict.fromkeys(allocation.peer.peer for allocation in self.given.values()):
             self._reservable.plan(node, self._rooms.jobs(node))
         lacked = lacked_of(state, spec.template, spec.config)
         demand = TrainingDemand(spec.work_type, state.needs_of(spec), waits=True, lacked=lacked, preempts=False)
-        if (room := self._reservable.best(state, demand, row)) is not None:
-            self.give(row, room)
+        if (allocation := self._reservable.best(state, demand, item)) is not None:
+            self.give(item, allocation)
 
-    def give(self, row: Work, room: NodeRoom) -> Job:
-        """Place an item, or keep its room until the jobs there have ended."""
-        job = placeholder_job(self.state, row, room.peer.peer, room.gpus)
+    def give(self, item: Work, allocation: NodeRoom) -> Job:
+        """Place a work item, or reserve its allocation until the jobs that occupy it have finished."""
+        job = placeholder_job(self.state, item, allocation.peer.peer, allocation.gpus)
         self._rooms.plan(job.peer, [*self._rooms.jobs(job.peer), job])
-        self.given[row.work] = room
-        if not room.jobs:
-            self._live[row.spec.work_type, row.spec.config] += 1
-            self.commands.append(PlaceWork(row.work, room.peer.peer, room.peer.incarnation, room.gpus, room.reason))
+        self.given[item.work] = allocation
+        if not allocation.jobs:
+            self._live[item.spec.work_type, item.spec.config] += 1
+            self.commands.append(
+                PlaceWork(
+                    item.work, allocation.peer.peer, allocation.peer.incarnation, allocation.gpus, allocation.reason
+                )
+            )
         return job
 
 
 class _Class:
-    """The pending items of one type and config, of which a pass examines so many."""
+    """A scan of a bounded number of pending work items in one (work type, config) queue."""
 
-    def __init__(self, one: Pass, work_type: str, config: str, group: WorkClass, most: int) -> None:
-        self._pass = one
+    def __init__(self, plan: Pass, work_type: str, config: str, group: WorkClass, limit: int) -> None:
+        self._pass = plan
         self._queue = group.queue
-        self._most = most
-        state = one.state
-        #: by template and needs, what the items ask of a node; there are few, however many items wait
+        self._most = limit
+        state = plan.state
+        #: The demand of each (template, needs) pair in the queue. There are few pairs, regardless of the queue length.
         self._demands = {
-            ask: demand_of(state, work_type, config, ask[1] or state.needs_of_template(ask[0]), ask[0])
-            for ask in islice(group.asks, most)
-            if ask[0]
+            request: demand_of(state, work_type, config, request[1] or state.needs_of_template(request[0]), request[0])
+            for request in islice(group.asks, limit)
+            if request[0]
         }
-        self._all_known = len(group.asks) <= most
+        self._all_known = len(group.asks) <= limit
 
     def in_order(self) -> Iterator[Work]:
-        """The items that lack only a node, as they have their turns."""
-        rows, state = self._runnable(islice(self._queue, self._most)), self._pass.state
+        """Return the runnable items in the order in which they should be placed."""
+        items, state = self._runnable(islice(self._queue, self._most)), self._pass.state
         large_first = self._pass.old_large_first and len(self._demands) > 1
-        if not (self._pass.old_first or large_first) or (top := next(rows, None)) is None:
-            return rows
-        # Nothing becomes so old that a verdict waits for it.
-        if awaited(state, top) <= Awaited.MODEL:
-            return chain((top,), rows)
+        if not (self._pass.old_first or large_first) or (head := next(items, None)) is None:
+            return items
+        # Aging never moves an item ahead of one that blocks a gating decision or the next model.
+        if awaited(state, head) <= Awaited.MODEL:
+            return chain((head,), items)
         # The probes must not mark demands as unmet: a large item would then be skipped and lose its reservation.
         unmet: set[Demand] = set()
-        old = next((row for row in self._aged() if outsizes(state, row, top)), None) if large_first else None
-        if old is None and self._pass.old_first:
-            old = next((row for row in self._aged() if self._pass.best_room(row, unmet) is not None), None)
-            if old is not None and outsizes(state, top, old) and self._pass.best_room(top, unmet) is None:
-                old = None
-        if old is None or old is top:
-            return chain((top,), rows)
-        raised = replace(old, spec=replace(old.spec, priority=top.spec.priority))
-        return chain((raised, top), (row for row in rows if row is not old))
+        aged_item = next((item for item in self._aged() if outsizes(state, item, head)), None) if large_first else None
+        if aged_item is None and self._pass.old_first:
+            aged_item = next((item for item in self._aged() if self._pass.best_room(item, unmet) is not None), None)
+            if aged_item is not None and outsizes(state, head, aged_item) and self._pass.best_room(head, unmet) is None:
+                aged_item = None
+        if aged_item is None or aged_item is head:
+            return chain((head,), items)
+        boosted = replace(aged_item, spec=replace(aged_item.spec, priority=head.spec.priority))
+        return chain((boosted, head), (item for item in items if item is not aged_item))
 
     def _aged(self) -> Iterator[Work]:
-        """Yield the items that have waited long and lack only a node, the oldest first."""
+        """Yield the runnable items that have waited long enough to be starving, oldest first."""
         state = self._pass.state
-        # Those of the lowest priority are the last ones.
+        # Scan from the end of the queue, where the items with the lowest priority are.
         keys = islice(reversed(self._queue), self._most)
-        # The age is looked at first, since it costs least and few items are old.
-        long = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= LONG_MS]
-        return self._runnable(sorted(long, key=itemgetter(1)))
+        # Filter by age first, because that check is cheapest and few items are old.
+        starving = [key for key in keys if state.now_ms - state.work[key[2]].ready_at_ms >= LONG_MS]
+        return self._runnable(sorted(starving, key=itemgetter(1)))
 
     def _runnable(self, keys: Iterable[tuple[int, int, str]]) -> Iterator[Work]:
-        one, state = self._pass, self._pass.state
+        plan, state = self._pass, self._pass.state
         for _, _, name in keys:
-            if self._all_known and one.unmet.issuperset(self._demands.values()):
+            if self._all_known and plan.unmet.issuperset(self._demands.values()):
                 return
-            row = state.work[name]
-            spec = row.spec
-            if name in one.has_room or not spec.template or self._demands.get((spec.template, spec.needs)) in one.unmet:
+            item = state.work[name]
+            spec = item.spec
+            if (
+                name in plan.has_room
+                or not spec.template
+                or self._demands.get((spec.template, spec.needs)) in plan.unmet
+            ):
                 continue
-            if one.could_run(row) and not input_obstacle(row, one.unserved):
-                yield row
+            if plan.could_run(item) and not input_obstacle(item, plan.unserved):
+                yield item
 
 
 def shares(sizes: Sequence[int], budget: int) -> list[int]:
-    """Divide a budget over queues: small ones get all that they need, large ones equal shares, each at least one."""
-    given = [0] * len(sizes)
+    """Split a budget among queues. Small queues get all they need, and large queues get equal parts of at least 1."""
+    limits = [0] * len(sizes)
     smallest_first = sorted(range(len(sizes)), key=sizes.__getitem__)
-    for done, n in enumerate(smallest_first):
-        given[n] = min(sizes[n], max(budget // (len(sizes) - done), 1))
-        budget = max(budget - given[n], 0)
-    return given
+    for served_count, queue_index in enumerate(smallest_first):
+        limits[queue_index] = min(sizes[queue_index], max(budget // (len(sizes) - served_count), 1))
+        budget = max(budget - limits[queue_index], 0)
+    return limits

@@ -12,7 +12,7 @@ from statemachine.work.eligibility import WHOLE_GPU_TYPES
 
 
 def preempt_selfplay(state: State) -> list[Command]:
-    """Stop the selfplay in the room of each late training."""
+    """Stop the self-play jobs that occupy the resources reserved for each overdue training job."""
     queues = (group.queue for work_type, _, group in state.index.groups() if work_type in WHOLE_GPU_TYPES)
     if not any(overdue(state, state.work[name]) for queue in queues for _, _, name in queue):
         return []
@@ -20,9 +20,9 @@ def preempt_selfplay(state: State) -> list[Command]:
     nodes.refresh(state)
     balance = nodes.balance(state)
     return [
-        StopJob(job=job.job, fence=job.fence, reason=f"it makes room for {row.work}, which has waited too long"[:256])
-        for row, room in training_rooms(state, nodes.for_trainings, balance)
-        if overdue(state, row)
-        for job in room.jobs
+        StopJob(job=job.job, fence=job.fence, reason=f"preempted by {item.work}, which has waited too long"[:256])
+        for item, allocation in training_rooms(state, nodes.for_trainings, balance)
+        if overdue(state, item)
+        for job in allocation.jobs
         if job.desired is Desired.RUN
     ]

@@ -1,7 +1,7 @@
-"""Audits: have another node repeat a few evaluations, so that a machine that computes wrongly is found.
+"""Reruns a sample of evaluation jobs on other nodes to detect machines that compute incorrect results.
 
-A repetition has the seed and the inputs of the first one. Its match counts nowhere; `statemachine.alarms.deviations`
-compares the two.
+An audit uses the same seed and inputs as the original job. Its games do not count towards any rating or decision;
+`statemachine.alarms.deviations` compares the two results.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from statemachine.schema.peers import SSH
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE
 
-#: the latest matches that are looked at
+#: Number of most recent matches that are considered for an audit.
 LATEST = 500
-#: an audit waits no longer than this
+#: An audit expires if it has been pending for this long.
 TTL_MS = 86_400_000
-#: nodes that an item can name
+#: Maximum number of nodes that a work item can list in `needs.peers`.
 MAX_PEERS = 64
 
 
 def repeat_evaluations(state: State) -> list[Command]:
-    """Queue the repetition of some of the latest evaluations."""
+    """Queue audits for a sample of the most recent evaluation jobs."""
     if state.cluster.feature_level < 2:
         return []
     latest = islice(reversed(state.matches.values()), LATEST)
@@ -43,28 +43,28 @@ def _repetition(state: State, match: Match) -> AddWork | None:
     if config is None or crc32(match.match.encode()) % 1000 >= config.gate.audit_permille:
         return None
     job = state.jobs.get(match.match.rpartition("@")[0])
-    first = state.work.get(job.work) if job is not None else None
-    name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
-    if first is None or match.voided or name in state.work or match.match in state.index.audits:
+    original = state.work.get(job.work) if job is not None else None
+    audit_name = AUDIT + hashlib.sha256(match.match.encode()).hexdigest()[:24]
+    if original is None or match.voided or audit_name in state.work or match.match in state.index.audits:
         return None
-    spec, needs = first.spec, state.needs_of(first.spec)
-    others = [
+    spec, needs = original.spec, state.needs_of(original.spec)
+    other_nodes = [
         peer.peer
         for peer in state.peers.values()
         if peer.status in REACHABLE and peer.peer != match.peer and peer.role != SSH
     ]
-    others = [peer for peer in others if not needs.peers or peer in needs.peers][:MAX_PEERS]
-    if not spec.template or not others:
+    other_nodes = [peer for peer in other_nodes if not needs.peers or peer in needs.peers][:MAX_PEERS]
+    if not spec.template or not other_nodes:
         return None
     return AddWork(
-        work=name,
+        work=audit_name,
         work_type="audit",
         config=spec.config,
         priority=spec.priority,
         template=spec.template,
         params={"seed": str(seed_of(spec.work)), **spec.params, AUDITED: match.match},
         inputs=spec.inputs,
-        needs=replace(needs, peers=tuple(others)),
+        needs=replace(needs, peers=tuple(other_nodes)),
         max_attempts=1,
         ttl_ms=TTL_MS,
     )

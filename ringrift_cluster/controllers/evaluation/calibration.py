@@ -1,8 +1,9 @@
-"""Calibration: a player meets itself where a test's results do not say which seats they were won from.
+"""Measures seat bias by playing the opponent of a gating match against itself.
 
-A program that counts wins alone may give its first player the better seat in every game, and an equal candidate would
-pass. What the opponent takes from itself is what an equal one takes. Programs whose template says `seats_a`, and those
-that report groups of games with all seat rotations, need no calibration.
+An evaluation program that reports only win counts may give its first player the better seat in every game, so a
+candidate of equal strength would pass. The opponent's score against itself is the score to expect from such a
+candidate. Calibration is not needed if the job template sets `seats_a`, or if the program reports groups of games that
+cover all seat rotations.
 """
 
 from __future__ import annotations
@@ -21,60 +22,61 @@ from statemachine.state import State
 from statemachine.tallies import games_of, score_of_counts
 from statemachine.types import Tally
 
-#: games of a player against itself before a test may end; later it has as many as the test
+#: Minimum number of calibration games before a gating match can conclude. A longer match needs as many calibration
+#: games as it has played itself.
 LEAST_GAMES = 192
-#: evaluations of a player against itself in the queue or running at a time
+#: Maximum number of calibration work items that are pending or running concurrently.
 IN_FLIGHT = 2
 
 
 class Calibration(Struct, frozen=True):
-    """What a player took from itself, and the evaluations that this is read from."""
+    """A player's results against itself, and the evaluation work items that produced them."""
 
     equal: Sample
-    #: games that it lacks; the test waits for them
+    #: Number of calibration games that must still be played before the gating match can continue.
     missing: int
     stem: str
     rows: tuple[Work, ...]
 
     @property
     def failures(self) -> list[str]:
-        """Why evaluations brought no result."""
-        return [why for row in self.rows if (why := _failure(row))]
+        """The error messages of the calibration work items that produced no result."""
+        return [error for item in self.rows if (error := _failure(item))]
 
 
 def read(state: State, config: GameConfig, test: Gauntlet) -> Calibration | None:
-    """The calibration of a test; None where it needs none."""
-    name = config.gate.stage.template
-    template = state.template(name)
-    is_known = state.cluster.feature_level < 3 or template is None or template.seats_a is not None
+    """Return the calibration of a gating match, or None if the match does not need calibration."""
+    template_name = config.gate.stage.template
+    template = state.template(template_name)
+    seats_known = state.cluster.feature_level < 3 or template is None or template.seats_a is not None
     in_groups = len(test.histogram) > 3
-    if is_known or in_groups or not test.tally:
+    if seats_known or in_groups or not test.tally:
         return None
-    # A changed template may seat its players otherwise.
-    version = row.version if (row := state.settings.get(f"template/{name}")) else 0
+    # The name includes the template version, because a changed template may assign seats differently.
+    version = row.version if (row := state.settings.get(f"template/{template_name}")) else 0
     player, _, harness = test.spec.opponent.partition("@")
     stem = f"{CALIBRATION_PREFIX}{test.spec.config}-{player[:12]}-{harness}-v{version}"
-    rows, _ = numbered(state, stem)
-    scores = [score_of_counts(row.counts) for row in rows if row.status is WorkStatus.COMPLETED]
+    items, _ = numbered(state, stem)
+    scores = [score_of_counts(row.counts) for row in items if row.status is WorkStatus.COMPLETED]
     won, drawn, lost = (sum(column) for column in zip((0, 0, 0), *scores, strict=True))
     equal = sample_of((Tally(1, config.players - 1, won, lost, drawn),), ())
     missing = max(LEAST_GAMES, games_of(test.tally)) - equal.count
-    return Calibration(equal, max(missing, 0), stem, tuple(rows))
+    return Calibration(equal, max(missing, 0), stem, tuple(items))
 
 
-def next_games(state: State, test: Gauntlet, found: Calibration) -> list[AddWork]:
-    """The evaluations to queue next for a calibration."""
+def next_games(state: State, test: Gauntlet, calibration: Calibration) -> list[AddWork]:
+    """Return the next evaluation work items to queue for a calibration."""
     player = test.spec.opponent
-    open_ = [row for row in found.rows if row.finished_at_ms == 0]
-    _, names = numbered(state, found.stem, IN_FLIGHT - len(open_))
-    return next_evaluations(state, Pairing(test.spec.config, player, player, found.missing), names, open_)
+    unfinished = [item for item in calibration.rows if item.finished_at_ms == 0]
+    _, names = numbered(state, calibration.stem, IN_FLIGHT - len(unfinished))
+    return next_evaluations(state, Pairing(test.spec.config, player, player, calibration.missing), names, unfinished)
 
 
-def _failure(row: Work) -> str:
-    """Why an evaluation brought no result; empty when it did, or is open."""
-    if row.status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
-        return f"{row.work} is {row.status}: {row.reason or 'no reason was given'}"
-    if row.status is not WorkStatus.COMPLETED or any(score_of_counts(row.counts)):
+def _failure(item: Work) -> str:
+    """Explain why an evaluation produced no result. Return "" if it has a result or has not finished."""
+    if item.status in (WorkStatus.FAILED, WorkStatus.CANCELLED):
+        return f"{item.work} is {item.status}: {item.reason or 'no reason was given'}"
+    if item.status is not WorkStatus.COMPLETED or any(score_of_counts(item.counts)):
         return ""
-    counted = ", ".join(f"{number} {name}" for name, number in row.counts.items()) or "nothing"
-    return f"{row.work} counted {counted}; it needs `wins` and `losses`, or `wins` and `games`"
+    reported_counts = ", ".join(f"{number} {name}" for name, number in item.counts.items()) or "nothing"
+    return f"{item.work} reported {reported_counts}; expected the counts `wins` and `losses`, or `wins` and `games`"

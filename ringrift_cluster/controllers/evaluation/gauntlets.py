@@ -1,7 +1,7 @@
-"""Gauntlets: queue the evaluations of a test until its games decide it.
+"""Queues evaluation jobs for a gating match (gauntlet) until its SPRT reaches a decision.
 
-An evaluation that fails counts as no game, so it can neither pass nor reject a candidate; after too many failures the
-test is abandoned.
+A failed evaluation job contributes no games, so it can neither pass nor reject a candidate model. The gating match is
+abandoned after too many failures.
 """
 
 from __future__ import annotations
@@ -28,35 +28,38 @@ from statemachine.state import State
 from statemachine.tallies import games_of
 from statemachine.types import Evidence
 
-#: evaluation items of one gauntlet in the queue or running at a time; as many as its least number of games takes, if
-#: that is more
+#: Number of concurrent evaluation work items per gating match. More are queued if the match needs them to reach its
+#: minimum number of games.
 IN_FLIGHT = 2
-#: evaluation items of one gauntlet that may become dead letters before it is abandoned; none of a candidate whose test
-#: failed before
+#: Number of permanently failed evaluation work items that a gating match tolerates before it is abandoned. No failures
+#: are tolerated if an earlier gating match of the same candidate failed.
 MAX_DEAD = 3
-#: why an evaluation is cancelled that cannot change the verdict any more
+#: The cancellation reason for evaluations whose gating match has finished. `_was_cancelled` matches on this text.
 OVER = "its test is over"
-#: characters of the error that a failed test names
+#: Maximum length, in characters, of the job error that is quoted when a gating match is abandoned.
 MAX_REASON = 500
 
 
 def play_on(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool = True) -> list[Command]:
-    """The next evaluations of a running test, or its end. One that is not urgent is played as ratings are."""
-    found = calibration.read(state, config, test)
-    reading = sprt.evaluate(test, found.equal if found else None)
-    if found and found.missing:
-        if len(found.failures) > MAX_DEAD:
-            note = f"its opponent cannot play against itself: {found.failures[-1][:MAX_REASON]}"
+    """Queue the next evaluations of a running gating match, or conclude the match.
+
+    If `urgent` is false, the evaluations run one at a time at the priority of rating games.
+    """
+    seat_calibration = calibration.read(state, config, test)
+    sprt_result = sprt.evaluate(test, seat_calibration.equal if seat_calibration else None)
+    if seat_calibration and seat_calibration.missing:
+        if len(seat_calibration.failures) > MAX_DEAD:
+            note = f"the opponent failed to play against itself: {seat_calibration.failures[-1][:MAX_REASON]}"
             return [ended(test, GauntletStatus.ABANDONED, note)]
-        return [*calibration.next_games(state, test, found)]
-    if reading.verdict:
+        return [*calibration.next_games(state, test, seat_calibration)]
+    if sprt_result.verdict:
         name = test.spec.gauntlet
-        return [ConcludeGauntlet(gauntlet=name, verdict=reading.verdict, evidence=reading.evidence(name))]
+        return [ConcludeGauntlet(gauntlet=name, verdict=sprt_result.verdict, evidence=sprt_result.evidence(name))]
     return _queue_evaluations(state, config, test, urgent=urgent)
 
 
 def new_test(gate: Gate, name: str, config: str, candidate: str, opponent: str, games: int) -> StartGauntlet:
-    """A test of at most so many games, with the bounds of its config's gate."""
+    """Build a command that starts a gating match of at most `games` games, using the SPRT bounds of `gate`."""
     return StartGauntlet(
         gauntlet=name,
         config=config,
@@ -73,32 +76,32 @@ def new_test(gate: Gate, name: str, config: str, candidate: str, opponent: str, 
 
 
 def ended(test: Gauntlet, status: GauntletStatus, note: str) -> ConcludeGauntlet:
-    """The end of a test that says nothing about its candidate."""
+    """Build a command that ends a gating match without a decision on its candidate model."""
     return ConcludeGauntlet(test.spec.gauntlet, str(status), Evidence(kind="gauntlet", note=note))
 
 
 def _queue_evaluations(state: State, config: GameConfig, test: Gauntlet, *, urgent: bool) -> list[Command]:
     spec, gate = test.spec, config.gate
     opponent = model_of(spec.opponent)
-    playing = under_way(state, spec.gauntlet)
+    active_items = under_way(state, spec.gauntlet)
     in_flight = max(IN_FLIGHT, -(-spec.floor_games // (gate.groups_per_job * group_games(config)))) if urgent else 1
-    rows, names = numbered(state, spec.gauntlet, in_flight - len(playing))
-    dead = [row for row in rows if row.status is WorkStatus.FAILED or _was_cancelled(row)]
+    items, names = numbered(state, spec.gauntlet, in_flight - len(active_items))
+    failed = [item for item in items if item.status is WorkStatus.FAILED or _was_cancelled(item)]
     note = ""
     if is_lost(state, spec.candidate):
-        note = "no node has the file of its candidate any more"
+        note = "the candidate's model file is no longer available on any node"
     elif opponent not in ("", queries.champion(state, spec.config)) and not is_available(state, opponent):
-        note = "no node has the file of its opponent any more"
-    elif len(dead) > (0 if failed_tests_of(state.models[spec.candidate]) else MAX_DEAD):
-        note = f"{len(dead)} of its evaluations failed, the last one {dead[-1].work}: {dead[-1].reason[:MAX_REASON]}"
+        note = "the opponent's model file is no longer available on any node"
+    elif len(failed) > (0 if failed_tests_of(state.models[spec.candidate]) else MAX_DEAD):
+        note = f"evaluations failed: {len(failed)}; last failure in {failed[-1].work}: {failed[-1].reason[:MAX_REASON]}"
     if note:
         return [ended(test, GauntletStatus.ABANDONED, note)]
     games = spec.cap_games - games_of(test.tally)
     priority = None if urgent else rating_priority(config)
     pairing = Pairing(spec.config, participant(spec.candidate, config), spec.opponent, games, spec.gauntlet, priority)
-    return [*next_evaluations(state, pairing, names, playing)]
+    return [*next_evaluations(state, pairing, names, active_items)]
 
 
-def _was_cancelled(row: Work) -> bool:
-    """Whether somebody cancelled an evaluation before its test was over."""
-    return row.status is WorkStatus.CANCELLED and not row.reason.startswith(OVER)
+def _was_cancelled(item: Work) -> bool:
+    """Return whether an evaluation was cancelled before its gating match finished."""
+    return item.status is WorkStatus.CANCELLED and not item.reason.startswith(OVER)

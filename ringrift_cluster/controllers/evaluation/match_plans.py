@@ -1,9 +1,11 @@
-"""Plans of matches: queue the evaluations of the matches that are next, and close a plan when its games say who won.
-People start plans, and so do `heuristics` and `populations`.
+"""Queues the evaluations for match plans, such as tournaments and A/B tests, and ends each plan once it is decided.
 
-Nothing is remembered here: a new leader sees the same rows and goes on. A match whose evaluations fail for good is
-forfeited by the player who could not play. That is who the program or a lost file says, else the one of the two who has
-not played a game of the plan yet; when nobody can tell, neither gets a point.
+Plans are started by users and by the `heuristics` and `populations` controllers. This controller keeps no state of its
+own, so a new leader continues from the cluster state.
+
+If the evaluations of a match fail permanently, the player at fault forfeits the match. That is the player that the
+evaluation program blames or whose model file is lost, or otherwise the only one of the two that has not yet played a
+game in the plan. If the fault cannot be attributed, neither player gets a point.
 """
 
 from __future__ import annotations
@@ -35,88 +37,88 @@ from statemachine.state import State
 from statemachine.tallies import games_of
 from statemachine.types import Format
 
-#: evaluations of one plan in the queue or running at a time
+#: Maximum number of pending or running evaluations per plan.
 IN_FLIGHT = 32
-#: the same of a sequential test, which may be over before they are
+#: A lower concurrency limit for an SPRT plan, which may be decided before its evaluations finish.
 SEQUENTIAL_IN_FLIGHT = 4
-#: evaluations of one match that may fail for good while others succeed
+#: Number of permanently failed evaluations that a match tolerates while its other evaluations make progress.
 MAX_FAILED = 3
-#: a plan of which nothing was played is given up after so many matches
+#: A plan without any results is abandoned after this many matches could not be played.
 MAX_UNPLAYED = 8
-#: characters of the error that a forfeit names
+#: Maximum length, in characters, of the reason for a forfeit.
 MAX_REASON = 200
-#: what an evaluation program says of a side that cannot play
+#: The prefix with which an evaluation program reports that player `a` or `b` cannot play.
 CANNOT_PLAY = "player {} cannot play: "
 
 
 def play_plans(state: State) -> list[Command]:
-    """Go on with each running plan, and take what waits for an ended one out of the queue."""
+    """Advance each running plan, and cancel the unfinished evaluations of plans that have ended."""
     commands: list[Command] = []
-    for row in state.plans.values():
-        config = state.config(row.spec.config)
-        if row.status is PlanStatus.RUNNING and config is not None:
-            commands += _go_on(state, config, row)
-    over = left_over(state, state.plans)
-    return [*commands, *(CancelWork(item.work, f"its plan is over: {plan.status}") for item, plan in over)]
+    for match_plan in state.plans.values():
+        config = state.config(match_plan.spec.config)
+        if match_plan.status is PlanStatus.RUNNING and config is not None:
+            commands += _go_on(state, config, match_plan)
+    obsolete = left_over(state, state.plans)
+    return [*commands, *(CancelWork(item.work, f"the match plan has ended: {plan.status}") for item, plan in obsolete)]
 
 
 def _go_on(state: State, config: GameConfig, plan: Plan) -> list[Command]:
     name = plan.spec.plan
     results = results_of(state, name)
-    unplayed = [row.reason for row in plan.forfeits if not row.player]
+    unplayed = [forfeit.reason for forfeit in plan.forfeits if not forfeit.player]
     if not results and len(unplayed) >= MAX_UNPLAYED:
         return [EndPlan(plan=name, status=PlanStatus.ABANDONED, reason=unplayed[-1])]
     meetings = next_meetings(plan, results)
     if not meetings:
         return _end(plan, results)
-    most = SEQUENTIAL_IN_FLIGHT if plan.spec.format is Format.SEQUENTIAL else IN_FLIGHT
-    room = most - len(state.index.gauntlet_work.get(name, ()))
+    limit = SEQUENTIAL_IN_FLIGHT if plan.spec.format is Format.SEQUENTIAL else IN_FLIGHT
+    free_slots = limit - len(state.index.gauntlet_work.get(name, ()))
     commands: list[Command] = []
     for meeting in meetings:
-        made = _play(state, config, plan, meeting, results, room)
-        commands += made
-        room -= len(made)
-        if room <= 0:
+        match_commands = _play(state, config, plan, meeting, results, free_slots)
+        commands += match_commands
+        free_slots -= len(match_commands)
+        if free_slots <= 0:
             break
     return commands
 
 
 def _end(plan: Plan, results: Results) -> list[Command]:
-    reading = read(plan, results)
-    games = sum(games_of(row.tally) for row in results.values())
+    summary = read(plan, results)
+    games = sum(games_of(standing.tally) for standing in results.values())
     if not games:
-        reason = plan.forfeits[-1].reason if plan.forfeits else "nothing was played"
+        reason = plan.forfeits[-1].reason if plan.forfeits else "no games were played"
         return [EndPlan(plan=plan.spec.plan, status=PlanStatus.ABANDONED, reason=reason)]
-    equal = sum(line.place == 1 for line in reading.table)
-    note = "" if reading.winner else reading.meetings[-1].note or f"{equal} players share the first place"
-    return [EndPlan(plan=plan.spec.plan, status=PlanStatus.COMPLETED, reason=note, winner=reading.winner, games=games)]
+    tied_count = sum(line.place == 1 for line in summary.table)
+    note = "" if summary.winner else summary.meetings[-1].note or f"{tied_count} players are tied for first place"
+    return [EndPlan(plan=plan.spec.plan, status=PlanStatus.COMPLETED, reason=note, winner=summary.winner, games=games)]
 
 
 def _play(
-    state: State, config: GameConfig, plan: Plan, meeting: Meeting, results: Results, room: int
+    state: State, config: GameConfig, plan: Plan, meeting: Meeting, results: Results, free_slots: int
 ) -> Sequence[Command]:
-    """The evaluations that a match lacks, or its forfeit."""
+    """Queue the evaluations that a match still needs, or forfeit the match if it cannot be played."""
     name, a, b = plan.spec.plan, meeting.a or "", meeting.b or ""
     for player in (a, b):
         if (digest := model_of(player)) and not is_available(state, digest):
-            return [ForfeitMatch(name, meeting.name, "no node has its file any more", player)]
-    rows, names = numbered(state, f"{name}/{meeting.name}", room)
-    failed = [row for row in rows if row.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
+            return [ForfeitMatch(name, meeting.name, "the player's file is no longer available on any node", player)]
+    items, names = numbered(state, f"{name}/{meeting.name}", free_slots)
+    failed = [item for item in items if item.status not in OPEN_WORK | {WorkStatus.COMPLETED}]
     if failed:
-        forfeit = _forfeit(failed, a, b, results, goes_on=bool(meeting.games or groups_asked(rows)))
+        forfeit = _forfeit(failed, a, b, results, goes_on=bool(meeting.games or groups_asked(items)))
         if forfeit is not None:
             player, reason = forfeit
             return [ForfeitMatch(name, meeting.name, reason[:MAX_REASON], player)]
-    usual = max(config.gate.stage.priority - LESS_URGENT, 0)
-    priority = usual if plan.spec.priority is None else plan.spec.priority
+    default_priority = max(config.gate.stage.priority - LESS_URGENT, 0)
+    priority = default_priority if plan.spec.priority is None else plan.spec.priority
     by_versions = bool(version_players.version_of(a))
     pairing = Pairing(
         plan.spec.config, a, b, meeting.missing, name, priority,
         groups=version_players.GROUPS if by_versions else 0, params={MEETING: meeting.name},
     )  # fmt: skip
-    made = next_evaluations(state, pairing, names, rows)
-    needed = by_versions and made and state.template(version_players.TEMPLATE) is None
-    return [_template_for_versions(), *made] if needed else made
+    new_items = next_evaluations(state, pairing, names, items)
+    needs_template = by_versions and new_items and state.template(version_players.TEMPLATE) is None
+    return [_template_for_versions(), *new_items] if needs_template else new_items
 
 
 def _template_for_versions() -> ChangeSetting:
@@ -125,17 +127,17 @@ def _template_for_versions() -> ChangeSetting:
 
 
 def _forfeit(failed: list[Work], a: str, b: str, results: Results, *, goes_on: bool) -> tuple[str, str] | None:
-    """The player because of whom a match cannot be played, empty when nobody can tell, and the reason.
+    """Return the player that forfeits a match ("" if the fault cannot be attributed) and the reason.
 
-    None while other evaluations of the match may still play it.
+    Return None if other evaluations may still complete the match.
     """
-    last = failed[-1]
+    last_failure = failed[-1]
     for side, player in (("a", a), ("b", b)):
-        if said := last.reason.partition(CANNOT_PLAY.format(side))[2]:
-            return player, said.partition("\n")[0]
+        if player_error := last_failure.reason.partition(CANNOT_PLAY.format(side))[2]:
+            return player, player_error.partition("\n")[0]
     if goes_on and len(failed) <= MAX_FAILED:
         return None
     played = {player for _, *players in results for player in players}
     idle = [player for player in (a, b) if player not in played]
-    unclear = last.status is WorkStatus.CANCELLED or len(idle) != 1
-    return "" if unclear else idle[0], f"{last.work}: {last.reason}"
+    unclear = last_failure.status is WorkStatus.CANCELLED or len(idle) != 1
+    return "" if unclear else idle[0], f"{last_failure.work}: {last_failure.reason}"

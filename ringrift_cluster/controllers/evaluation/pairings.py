@@ -1,4 +1,4 @@
-"""Evaluations: two participants of a config play groups of games, as an ordinary work item of the config's gate."""
+"""Builds the evaluation work items in which two players play groups of games, using the config's `gate` stage."""
 
 from __future__ import annotations
 
@@ -26,42 +26,45 @@ from statemachine.types import Input
 
 T = TypeVar("T", Gauntlet, Plan)
 
-#: how much less urgent other games are than the tests that decide promotions
+#: How far the priority of other evaluations is below that of gating matches.
 LESS_URGENT = 5
 
 
 class Pairing(Struct, frozen=True):
-    """Two participants, each a baseline or "SHA256@HARNESS", and the games that they lack against each other."""
+    """Two players, each a baseline or "SHA256@HARNESS", and the number of games that they still have to play."""
 
     config: str
     a: str
     b: str
     games: int
-    #: the test or plan that counts the games
+    #: The gating match or match plan that the games count towards.
     gauntlet: str = ""
-    #: in the place of the gate's own
+    #: Overrides the priority of the `gate` stage.
     priority: int | None = None
-    #: most groups of games in one evaluation; 0: as the gate says
+    #: Maximum number of game groups per evaluation. If 0, `gate.groups_per_job` applies.
     groups: int = 0
     params: Mapping[str, str] = {}
 
 
 def next_evaluations(state: State, pairing: Pairing, names: Iterable[str], made: Iterable[Work] = ()) -> list[AddWork]:
-    """The evaluations to queue next for the games that a pairing lacks, at most one for each name.
+    """Return the next evaluation work items for the remaining games of a pairing, at most one per name.
 
-    Those that were `made` before and are open play a part of these games already.
+    `made` lists the existing work items. The games of those that are unfinished are not queued again.
     """
     config = state.configs()[pairing.config]
-    left = -(-pairing.games // group_games(config)) - groups_asked(made)
-    most = pairing.groups or config.gate.groups_per_job
+    remaining_groups = -(-pairing.games // group_games(config)) - groups_asked(made)
+    groups_per_item = pairing.groups or config.gate.groups_per_job
     return [
-        _evaluation(state, config, pairing, name, min(most, left - before))
-        for name, before in zip(names, range(0, left, most), strict=False)
+        _evaluation(state, config, pairing, name, min(groups_per_item, remaining_groups - offset))
+        for name, offset in zip(names, range(0, remaining_groups, groups_per_item), strict=False)
     ]
 
 
 def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, groups: int) -> AddWork:
-    """The item that plays some groups. A model is an input called `a` or `b`, a baseline a parameter of that name."""
+    """Build a work item that plays `groups` groups of games.
+
+    A model is passed as the input `a` or `b`. A baseline is passed as a parameter of the same name.
+    """
     gate = config.gate
     sides = {"a": pairing.a, "b": pairing.b}
     models = {side: model_of(player) for side, player in sides.items()}
@@ -75,12 +78,12 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
         pairing.config,
         stage,
         params={
-            # Names are used again once old rows are removed, and the same seed would repeat the same games.
+            # Item names are reused after old items are purged, and the same seed would replay the same games.
             "seed": str(seed_of(f"{name} {state.cluster.seq}")),
             "groups": str(groups),
-            # For programs that know games alone, unless the stage says how many they play.
+            # Some programs accept only a game count, not groups. A count that the stage sets takes precedence.
             **({} if "games" in gate.stage.params else {"games": str(groups * group_games(config))}),
-            # What a player takes from itself rates nobody.
+            # Games of a player against itself must not affect the ratings.
             **({} if pairing.a == pairing.b else {"participant_a": pairing.a, "participant_b": pairing.b}),
             **({"players": str(config.players)} if by_versions else _engines(pairing, gate.harness)),
             **{side: player for side, player in sides.items() if not models[side]},
@@ -91,69 +94,73 @@ def _evaluation(state: State, config: GameConfig, pairing: Pairing, name: str, g
     )
 
 
-def _engines(pairing: Pairing, usual: str) -> dict[str, str]:
-    """How each side is played, when that is not for both how the config's gate plays models."""
-    # That weights are played by their heuristic needs no word.
-    played = [player.partition("@")[2].replace(HEURISTIC, "") or usual for player in (pairing.a, pairing.b)]
-    return {"engine": ",".join(played)} if set(played) != {usual} else {}
+def _engines(pairing: Pairing, default_harness: str) -> dict[str, str]:
+    """Return the `engine` parameter for the two players, or no parameter if both use the default harness."""
+    # Heuristic weights imply the heuristic engine, so they need no explicit engine name.
+    engines = [player.partition("@")[2].replace(HEURISTIC, "") or default_harness for player in (pairing.a, pairing.b)]
+    return {"engine": ",".join(engines)} if set(engines) != {default_harness} else {}
 
 
 def rating_priority(config: GameConfig) -> int:
-    """The priority of games on which no promotion depends: below its tests, which would wait behind older ones."""
+    """Return the priority of rating games, which is low enough that they do not delay gating matches."""
     return min(config.selfplay.stage.priority, max(config.gate.stage.priority - LESS_URGENT, 0))
 
 
 def participant(digest: str, config: GameConfig) -> str:
-    """The name under which a model is rated: its digest and the harness that plays it."""
+    """Return the name under which a model is rated: its digest and the evaluation harness."""
     return f"{digest}@{config.gate.harness}"
 
 
 def record(state: State, config: str, us: str, them: str) -> tuple[int, int]:
-    """The half points that one participant took from another in all counted games, and the number of these games."""
-    row = state.standings.get(pair_key(state.index.game_of(config), us, them))
-    if row is None:
+    """Return the score of `us` against `them` in half points, and the number of games that they have played."""
+    standing = state.standings.get(pair_key(state.index.game_of(config), us, them))
+    if standing is None:
         return 0, 0
-    won, drawn, lost = score_of(row.tally)
-    return 2 * (won if us == row.a else lost) + drawn, won + drawn + lost
+    won, drawn, lost = score_of(standing.tally)
+    return 2 * (won if us == standing.a else lost) + drawn, won + drawn + lost
 
 
 def changed_at_ms(state: State, key: str, config: GameConfig) -> int:
-    """When somebody last changed how the models of a config are played."""
+    """Return when a game config or the job template of its evaluations was last changed."""
     names = (f"config/{state.index.game_of(key)}", f"template/{config.gate.stage.template}")
-    return max(row.at_ms if (row := state.settings.get(name)) else 0 for name in names)
+    return max(setting.at_ms if (setting := state.settings.get(name)) else 0 for name in names)
 
 
 def group_games(config: GameConfig) -> int:
-    """Games of one group: one opening, with each player in each seat."""
+    """Return the number of games in a group, which plays one opening with each player in each seat."""
     return 2 if config.players == 2 else 2 * config.players
 
 
 def groups_asked(rows: Iterable[Work]) -> int:
-    """How many groups the open ones of some evaluations play."""
-    asked = (row.spec.params.get("groups", "") for row in rows if row.status in OPEN_WORK)
-    return sum(int(groups) for groups in asked if groups.isdecimal())
+    """Return the total number of game groups in the given evaluations that are still unfinished."""
+    group_counts = (item.spec.params.get("groups", "") for item in rows if item.status in OPEN_WORK)
+    return sum(int(groups) for groups in group_counts if groups.isdecimal())
 
 
 def left_over(state: State, tests: Mapping[str, T]) -> Iterator[tuple[Work, T]]:
-    """The open evaluations of tests or plans that are over, each with its own: they change nothing any more."""
+    """Yield each unfinished evaluation whose gating match or plan has ended, together with that match or plan."""
     for name, items in state.index.gauntlet_work.items():
         if (test := tests.get(name)) is not None and test.finished_at_ms:
             yield from ((state.work[item], test) for item in items)
 
 
 def under_way(state: State, test: str) -> list[Work]:
-    """The open evaluations of a test, without those on machines that have fallen silent."""
-    return [row for item in state.index.gauntlet_work.get(test, ()) if not is_silent(state, row := state.work[item])]
+    """Return the unfinished evaluations of a gating match, excluding those on unreachable nodes."""
+    return [
+        evaluation
+        for item in state.index.gauntlet_work.get(test, ())
+        if not is_silent(state, evaluation := state.work[item])
+    ]
 
 
-def is_silent(state: State, row: Work) -> bool:
-    """Whether an item's job is on a node that is not heard any more."""
-    job = state.jobs.get(row.job)
+def is_silent(state: State, item: Work) -> bool:
+    """Return whether a work item's job is on a node that has stopped sending heartbeats."""
+    job = state.jobs.get(item.job)
     peer = state.peers.get(job.peer) if job is not None else None
     return peer is not None and peer.status is not PeerStatus.ALIVE
 
 
 def waiting_evaluations(state: State, key: str) -> Iterator[Work]:
-    """The pending evaluations of a config."""
+    """Return the pending evaluation work items of a game config."""
     group = state.index.group("evaluation", key)
     return (state.work[name] for _, _, name in group.queue) if group else iter(())

@@ -1,7 +1,7 @@
-"""Ratings: every champion plays the baselines, and champions of all times play each other where it tells most, those of
-branches too.
+"""Queues the games from which the Elo ratings of champion models are computed.
 
-No decision depends on these games, so they have the priority of selfplay.
+Every champion plays the baselines. Current and former champions, including those of experiment branches, also play each
+other in the most informative pairings. No decision depends on these games, so they run at self-play priority.
 """
 
 from __future__ import annotations
@@ -32,40 +32,42 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.tallies import games_of
 
-#: the latest champions that play each other
+#: Number of most recent champions that play rating games against each other.
 MAX_CHAMPIONS = 24
 
 
 def rate_champions(state: State) -> list[Command]:
-    """Queue games of each champion against the baselines, and of one pair of champions, up to the settings' numbers."""
+    """Queue each champion's games against the baselines, then games for one pair of champions, up to the configured
+    counts.
+    """
     commands: list[Command] = []
     for key, config in state.configs().items():
         champion = queries.champion(state, key)
         if not config.enabled or not champion:
             continue
-        ours = waiting_evaluations(state, key) if models_read(state, key, is_lost) else ()
-        lost = (row for row in ours if row.work.startswith(f"rating-{key}-") and stranded(state, row))
-        commands += [CancelWork(work=row.work, reason=STRANDED) for row in lost]
-        first = [] if is_lost(state, champion) else list(_against_baselines(state, key, config, champion))
-        # The champions of a branch meet those of its parent, as that one's settings say.
-        commands += first or ([] if key in state.branches else _among_champions(state, key, config))
+        pending = waiting_evaluations(state, key) if models_read(state, key, is_lost) else ()
+        stranded_items = (item for item in pending if item.work.startswith(f"rating-{key}-") and stranded(state, item))
+        commands += [CancelWork(work=item.work, reason=STRANDED) for item in stranded_items]
+        baseline_items = [] if is_lost(state, champion) else list(_against_baselines(state, key, config, champion))
+        # The parent config schedules the games between its own champions and those of its experiment branches.
+        commands += baseline_items or ([] if key in state.branches else _among_champions(state, key, config))
     return commands
 
 
 def _against_baselines(state: State, key: str, config: GameConfig, champion: str) -> Iterator[Command]:
-    us = participant(champion, config)
+    player = participant(champion, config)
     for baseline in config.gate.baselines:
-        _, games = record(state, key, us, baseline)
+        _, games = record(state, key, player, baseline)
         name = next_name(state, f"rating-{key}-{champion[:12]}-{baseline}-{games}")
         if name is None:
             continue
-        lacks, most = config.gate.baseline_games - games, 4 * config.gate.groups_per_job
-        pairing = Pairing(key, us, baseline, lacks, priority=rating_priority(config), groups=most)
+        missing_games, max_groups = config.gate.baseline_games - games, 4 * config.gate.groups_per_job
+        pairing = Pairing(key, player, baseline, missing_games, priority=rating_priority(config), groups=max_groups)
         yield from next_evaluations(state, pairing, [name])
 
 
 def _among_champions(state: State, key: str, config: GameConfig) -> list[Command]:
-    """The next games of two champions, or of one and a baseline; one item at a time."""
+    """Queue the next rating games between two champions, or a champion and a baseline, one work item at a time."""
     unique = f"rating/{key}"
     if state.cluster.feature_level < 2 or not config.gate.rating_games or unique in state.index.unique:
         return []
@@ -82,38 +84,47 @@ def _among_champions(state: State, key: str, config: GameConfig) -> list[Command
 
 
 def _next_pair(state: State, key: str, config: GameConfig) -> tuple[str, str] | None:
-    """Who should play next.
+    """Choose the next two players for rating games, in this order of preference:
 
-    The champions of a branch and of its parent, until they have met often enough to be compared; a model and the
-    champion that it replaced, until they have enough games that did not promote it; then those whose games tell most
-    about all, while the budget lasts.
+    1. The champions of an experiment branch and its parent, until they have played enough games to be compared.
+
+    2. A model and the champion that it replaced, until they have enough games other than those of the gating match.
+
+    3. The pair whose games are most informative for all ratings, until the `rating_games` budget is spent.
     """
-    lines = (key, *state.index.branches.get(key, ()))
-    there = {digest for line in lines for digest in queries.models_there(state, line)}
-    champions = [digest for digest in queries.champions(state, *lines)[:MAX_CHAMPIONS] if digest in there][::-1]
+    config_keys = (key, *state.index.branches.get(key, ()))
+    available = {digest for config_key in config_keys for digest in queries.models_there(state, config_key)}
+    champions = [digest for digest in queries.champions(state, *config_keys)[:MAX_CHAMPIONS] if digest in available][
+        ::-1
+    ]
     for branch in state.index.branches.get(key, {}).values():
         latest = _to_compare(state, branch)
-        if len(latest) == 2 and there.issuperset(latest):
-            ours, theirs = (participant(digest, config) for digest in latest)
-            if record(state, key, ours, theirs)[1] < IMPARTIAL_GAMES:
-                return ours, theirs
+        if len(latest) == 2 and available.issuperset(latest):
+            branch_player, parent_player = (participant(digest, config) for digest in latest)
+            if record(state, key, branch_player, parent_player)[1] < IMPARTIAL_GAMES:
+                return branch_player, parent_player
     players = [*config.gate.baselines, *(participant(digest, config) for digest in champions)]
     promoting = promoting_games(state, [state.models[digest] for digest in champions])
-    known = (state.standings.get(pair_key(key, a, b)) for a, b in combinations(players, 2))
-    rows = [row for row in known if row is not None]
-    fair = [impartial(row, promoting) for row in rows]
-    for row, rest in zip(rows, fair, strict=True):
-        if rest is row and (games := promoting.get(pair_key(key, row.a, row.b))):
+    recorded = (state.standings.get(pair_key(key, a, b)) for a, b in combinations(players, 2))
+    standings = [standing for standing in recorded if standing is not None]
+    unbiased = [impartial(standing, promoting) for standing in standings]
+    for standing, unbiased_standing in zip(standings, unbiased, strict=True):
+        if unbiased_standing is standing and (games := promoting.get(pair_key(key, standing.a, standing.b))):
             return games.a, games.b
-    if len(champions) < 2 or sum(games_of(row.tally) for row in fair) >= config.gate.rating_games * len(champions):
+    if len(champions) < 2 or sum(games_of(standing.tally) for standing in unbiased) >= config.gate.rating_games * len(
+        champions
+    ):
         return None
-    a, b = most_telling(fair, players, config.gate.groups_per_job * group_games(config))
+    a, b = most_telling(unbiased, players, config.gate.groups_per_job * group_games(config))
     return (a, b) if model_of(a) else (b, a)
 
 
 def _to_compare(state: State, branch: Branch) -> list[str]:
-    """The last champion of a branch, and that of its parent at the same time; fewer while there are none."""
+    """Return a branch's latest champion and its parent's champion at that time, omitting any that does not exist."""
     until_ms = branch.finished_at_ms or state.now_ms
-    lines = (queries.champions(state, key) for key in (branch.branch, branch.spec.parent))
-    last = (next((one for one in line if state.models[one].promoted_at_ms <= until_ms), "") for line in lines)
-    return [digest for digest in last if digest]
+    histories = (queries.champions(state, key) for key in (branch.branch, branch.spec.parent))
+    latest = (
+        next((champion for champion in history if state.models[champion].promoted_at_ms <= until_ms), "")
+        for history in histories
+    )
+    return [digest for digest in latest if digest]

@@ -1,4 +1,4 @@
-"""How the settings of a branch differ from those of its parent, as both are now."""
+"""Lists the differences between the current settings of an experiment branch and those of its parent config."""
 
 from __future__ import annotations
 
@@ -17,45 +17,52 @@ from statemachine.settings.game_configs import GameConfig, Stage
 from statemachine.settings.projects import ProjectVersions
 from statemachine.state import State
 
-#: the field of a branch that runs another version of the project's code
+#: The field name that is shown for a branch that runs a different code version.
 VERSION = "version"
 
 
-def differences(state: State, row: Branch) -> list[OwnSetting]:
-    """What a branch names, and what its parent has there, or had until it took the branch over."""
-    spec = row.spec
-    before = row.taken_over.settings if row.taken_over is not None else {}
+def differences(state: State, branch: Branch) -> list[OwnSetting]:
+    """Return each setting that a branch overrides, with the parent's value.
+
+    If the parent has taken over the branch, the parent's value from before the takeover is used.
+    """
+    spec = branch.spec
+    previous_settings = branch.taken_over.settings if branch.taken_over is not None else {}
     name = f"config/{spec.parent}"
-    text = before[name][0] if name in before else state.settings[name].value
+    text = previous_settings[name][0] if name in previous_settings else state.settings[name].value
     config = settings_codec.decode(name, text)
-    assert isinstance(config, GameConfig)  # the group says so
-    found = [OwnSetting(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(row)]
+    assert isinstance(config, GameConfig)  # Settings named `config/...` always decode to this type.
+    overrides = [
+        OwnSetting(path, _shown(new), value_of(state, spec.parent, config, path)) for path, new in _changes(branch)
+    ]
     for name, project in state.projects().items():
-        if (own := project.find(spec.version)) is not None:
-            if (old := before.get(f"project/{name}")) is not None:
+        if (branch_version := project.find(spec.version)) is not None:
+            if (old := previous_settings.get(f"project/{name}")) is not None:
                 project = msgspec.json.decode(old[0], type=ProjectVersions)
-            theirs = project.find(project.selected)
-            found.append(OwnSetting(VERSION, own.title, theirs.title if theirs is not None else ""))
-    return found
+            parent_version = project.find(project.selected)
+            overrides.append(
+                OwnSetting(VERSION, branch_version.title, parent_version.title if parent_version is not None else "")
+            )
+    return overrides
 
 
-def _changes(row: Branch) -> list[tuple[str, Any]]:
-    return [(path, msgspec.json.decode(text)) for path, text in row.spec.changes.items()]
+def _changes(branch: Branch) -> list[tuple[str, Any]]:
+    return [(path, msgspec.json.decode(text)) for path, text in branch.spec.changes.items()]
 
 
 def value_of(state: State, key: str, config: GameConfig, path: str) -> str:
-    """What a config has in a field now. A parameter may follow from the games played, or from its template."""
-    place = find_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
-    *above, name = path.split(".")
-    if above[-1:] != [PARAMS]:
-        return _shown(place.get(name, ""))
-    if (found := _scheduled(state, key, config, above[0]).get(name)) is not None:
-        return f"{found} now, by the games played"
-    return place.get(name) or _defaults(state, config, above[:-1]).get(name, "")
+    """Return the current value of a config field. A parameter may come from a schedule or from the job template."""
+    section = find_object(msgspec.json.decode(settings_codec.encode_all_fields(config)), path) or {}
+    *parent_path, name = path.split(".")
+    if parent_path[-1:] != [PARAMS]:
+        return _shown(section.get(name, ""))
+    if (scheduled_value := _scheduled(state, key, config, parent_path[0]).get(name)) is not None:
+        return f"{scheduled_value} (current scheduled value)"
+    return section.get(name) or _defaults(state, config, parent_path[:-1]).get(name, "")
 
 
 def _defaults(state: State, config: GameConfig, steps: list[str]) -> dict[str, str]:
-    """What the template of a stage has for parameters that the stage does not name."""
+    """Return the default parameters of a stage's job template."""
     stages: dict[str, Stage] = {**config.stages, "gate": config.gate.stage}
     stage = stages.get(steps[1] if steps[0] == "steps" else steps[0])
     template = state.template(stage.template) if stage is not None else None
@@ -63,7 +70,7 @@ def _defaults(state: State, config: GameConfig, steps: list[str]) -> dict[str, s
 
 
 def _scheduled(state: State, key: str, config: GameConfig, stage: str) -> dict[str, str]:
-    """The parameters of a stage that depend on the games played."""
+    """Return the parameters of a stage that depend on the number of games played."""
     totals = state.totals.get(key) or Totals(key)
     if stage == "training":
         return schedule(config.training, totals)

@@ -1,11 +1,11 @@
-"""What branches have come to: what they have used, and whether they learn better than their parent.
+"""Reports the resources that experiment branches have used, and whether they train better than their parent config.
 
-`family_of` reads the rows of a config and its branches in a moment. `readings` fits ratings to them, which takes
-longer, and needs the state no more.
+`family_of` quickly copies the state of a config and its branches. `readings` then fits ratings to that copy, which
+takes longer but does not access the cluster state.
 
-Runs are compared where they had spent as much. A branch counts on from what its parent had spent at its start, so equal
-spending is the same number for both. One run of each is compared by its champions, several by one number each;
-`experiments.comparison` has the words.
+Runs are compared at equal machine time or cost. A branch's counter starts at its parent's total at the time of the
+fork, so the two counters are directly comparable. With one run per side, the champions are compared. With several runs,
+each run is reduced to one score. `experiments.comparison` formats the conclusions.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults
 
 HOUR_MS = 3_600_000
-#: a run that ended so has not learnt for as long as the others of its group
+#: A run with one of these statuses has trained for less time than the other runs in its group.
 EARLY_ENDS = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 MACHINE_TIME, COST = "machine time", "cost"
 Measure = Callable[[Spent], float]
@@ -54,7 +54,7 @@ TEXTS: dict[str, Callable[[float], str]] = {
 
 
 class ConfigStanding(Struct, frozen=True):
-    """What a config has at a moment."""
+    """A snapshot of a config's resource usage, game count and champion."""
 
     spent: Spent
     games: int
@@ -62,27 +62,27 @@ class ConfigStanding(Struct, frozen=True):
 
 
 class Family(Struct, frozen=True):
-    """A config and its branches at a moment."""
+    """A snapshot of a game config and its experiment branches."""
 
     parent: str
     config: GameConfig
     branches: tuple[Branch, ...]
-    #: of the config and of each branch
+    #: The standings of the parent config and of each branch, by config name.
     standings: Mapping[str, ConfigStanding]
-    #: of each branch
+    #: The settings that each branch overrides.
     differences: Mapping[str, list[OwnSetting]]
-    #: the results of the whole game, with the models of all
+    #: The match results of the parent config and all of its branches.
     table: ConfigResults
-    #: whether the price of each machine is known
+    #: Whether the price of every machine is known.
     priced: bool
-    #: by the name of their group
+    #: Population-based training runs, by group name.
     populations: Mapping[str, Population]
-    #: of branches that learn nothing now: why
+    #: For each stalled branch, the reason why it is not training.
     troubles: Mapping[str, str] = {}
 
 
 class RunGroup(Struct, frozen=True):
-    """The runs of one way of learning with their control runs, in the order of their starts."""
+    """The runs of one experiment, including its control runs, in start order."""
 
     parent: str
     name: str
@@ -90,31 +90,31 @@ class RunGroup(Struct, frozen=True):
 
 
 class Reading(Struct, frozen=True):
-    """What may be said about a group at equal spending."""
+    """The comparison of an experiment with its control runs or parent config, at equal machine time or cost."""
 
-    #: `machine time` or `cost`
+    #: The basis of the comparison: `machine time` or `cost`.
     at: str
-    #: since their start, such as "12 GPU hours"
+    #: The amount that each run has used since it started, such as "12 GPU hours".
     spent: str
     comparison: Comparison
-    #: the models that were compared; empty where runs were
+    #: The two models that were compared. Empty if several runs were compared.
     players: tuple[str, ...] = ()
 
 
 def groups_of(branches: Iterable[Branch]) -> dict[str, RunGroup]:
-    """Branches by parent and group, in the order of their starts."""
-    found: dict[str, list[Branch]] = {}
+    """Group experiment branches by parent config and group name, in start order."""
+    runs_by_group: dict[str, list[Branch]] = {}
     for row in sorted(branches, key=lambda row: row.seq):
-        found.setdefault(f"{row.spec.parent}.{row.spec.group}", []).append(row)
-    return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in found.items()}
+        runs_by_group.setdefault(f"{row.spec.parent}.{row.spec.group}", []).append(row)
+    return {key: RunGroup(runs[0].spec.parent, runs[0].spec.group, tuple(runs)) for key, runs in runs_by_group.items()}
 
 
 def family_of(state: State, parent: str) -> Family:
-    """The rows of a config and its branches."""
+    """Take a snapshot of a game config and its experiment branches."""
     config = state.config(parent)
-    assert config is not None  # branches have a parent, and configs are never removed
-    rows = state.index.branches.get(parent, {})
-    spent = spending.until_now(state, {parent, *rows})
+    assert config is not None  # Every branch has a parent, and configs are never removed.
+    branches = state.index.branches.get(parent, {})
+    spent = spending.until_now(state, {parent, *branches})
     champions, totals = state.index.champions, state.totals
     alive = (
         [name for name, peer in state.peers.items() if peer.status is PeerStatus.ALIVE] if spent[parent].cent_ms else []
@@ -122,89 +122,93 @@ def family_of(state: State, parent: str) -> Family:
     return Family(
         parent,
         config,
-        tuple(rows.values()),
+        tuple(branches.values()),
         {
-            key: ConfigStanding(one, totals[key].games if key in totals else 0, champions.get(key, ""))
-            for key, one in spent.items()
+            key: ConfigStanding(usage, totals[key].games if key in totals else 0, champions.get(key, ""))
+            for key, usage in spent.items()
         },
-        {key: differences(state, row) for key, row in rows.items()},
+        {key: differences(state, row) for key, row in branches.items()},
         table_of(state, parent),
         bool(alive) and all(costs.price_of(state, peer) is not None for peer in alive),
         {row.spec.group: row for row in state.populations.values() if row.spec.parent == parent},
-        {key: why for key, row in rows.items() if (why := trouble(state, row))},
+        {key: reason for key, row in branches.items() if (reason := trouble(state, row))},
     )
 
 
 class Pool:
-    """The ratings of a config and its branches together. Each is fitted when it is asked for first, and kept."""
+    """The joint Elo ratings of a config and its branches. Ratings are fitted on first use and then cached."""
 
     def __init__(self, table: ConfigResults) -> None:
-        #: as `table_of` has it for the config
+        #: The config's match results, as returned by `table_of`.
         self.table = table
         self._everybody = replace(table, config="")
         self._differences: dict[tuple[str, str], tuple[float, float] | None] = {}
 
     @cached_property
     def elo(self) -> dict[str, float]:
-        """Of everybody whom games tie to a baseline."""
-        return {row.participant: row.elo for row in rankings(self._everybody) if row.anchored}
+        """The Elo rating of every player that is connected to a baseline through games."""
+        return {rating.participant: rating.elo for rating in rankings(self._everybody) if rating.anchored}
 
     def difference(self, us: str, them: str) -> tuple[float, float] | None:
-        """How much stronger one is than another, with the standard error; None while no games tie them together."""
+        """Return the Elo advantage of `us` over `them` and its standard error, or None if no games connect the two."""
         if (us, them) not in self._differences:
-            rows = rankings(self._everybody, {them: 0.0})
-            row = next((row for row in rows if row.participant == us and row.anchored), None)
-            self._differences[us, them] = (row.elo, row.stderr) if row is not None else None
+            ratings = rankings(self._everybody, {them: 0.0})
+            rating = next((rating for rating in ratings if rating.participant == us and rating.anchored), None)
+            self._differences[us, them] = (rating.elo, rating.stderr) if rating is not None else None
         return self._differences[us, them]
 
 
 def readings(family: Family, group: RunGroup, pool: Pool) -> list[Reading]:
-    """What may be said about a group; nothing while a side has no champion, or the champions have not met."""
-    found: list[Reading] = []
-    for at in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
-        reading = _read(family, group, pool, at)
-        if reading is not None and (not found or reading.comparison != found[0].comparison):
-            found.append(reading)
-    return found
+    """Compare an experiment with its control runs or parent config.
+
+    The result is empty until both sides have champions and rating games connect those champions.
+    """
+    results: list[Reading] = []
+    for basis in (MACHINE_TIME, COST) if family.priced else (MACHINE_TIME,):
+        reading = _read(family, group, pool, basis)
+        if reading is not None and (not results or reading.comparison != results[0].comparison):
+            results.append(reading)
+    return results
 
 
 def what_next(family: Family, group: RunGroup, found: Sequence[Reading]) -> str:
-    """What comes next for a group, or what would settle the question."""
-    running = [row for row in group.runs if row.status is BranchStatus.RUNNING]
+    """Describe the next step for an experiment, or how to obtain a conclusive result."""
+    running = [run for run in group.runs if run.status is BranchStatus.RUNNING]
     if not found:
-        lacking = [row.branch for row in group.runs if not family.standings[row.branch].champion]
-        if lacking and running:
-            return f"{lacking[0]} has no champion yet; once each run has one they are compared."
-        if lacking:
-            return f"{lacking[0]} ended without a champion, so there is nothing to compare."
-        return "Their champions have not met yet; they play each other among the next games for ratings."
-    compared = found[0].comparison
-    if running and not any(_has_own_champion(family, row) for row in running):
-        return f"{group.name} still plays with the champion that it began with; its first own one is compared."
+        without_champion = [run.branch for run in group.runs if not family.standings[run.branch].champion]
+        if without_champion and running:
+            return f"{without_champion[0]} has no champion yet. The runs are compared once each has a champion."
+        if without_champion:
+            return f"{without_champion[0]} ended without a champion, so there is nothing to compare."
+        return "The champions have not played each other yet. They will do so in the upcoming rating games."
+    comparison = found[0].comparison
+    if running and not any(_has_own_champion(family, run) for run in running):
+        return f"{group.name} still uses its initial champion. The comparison starts when it promotes its own model."
     if running:
         hours = running[0].spec.machine_ms / HOUR_MS
-        until = f"until each run has used {hours:g} GPU hours" if hours else "until somebody ends it"
-        return f"It goes on {until}."
-    if compared.verdict == "better" and all(row.taken_over is None for row in group.runs):
+        until = f"until each run has used {hours:g} GPU hours" if hours else "until it is stopped"
+        return f"The experiment continues {until}."
+    if comparison.verdict == "better" and all(run.taken_over is None for run in group.runs):
         command = f"ringrift-node branch take-over {group.parent} {group.name} --reason TEXT"
-        return f"`{command}` has {group.parent} go on with it."
-    if found[0].players and compared.settles:
-        # As many games between the two as leave a quarter of the variance.
-        stderr = (compared.high - compared.low) / 2 / half_interval(ERROR)
+        return f"Run `{command}` to apply this experiment to {group.parent}."
+    if found[0].players and comparison.settles:
+        # The number of additional games between the two champions that reduces the variance to a quarter.
+        stderr = (comparison.high - comparison.low) / 2 / half_interval(ERROR)
         games = math.ceil(3 * (2 * SCALE / stderr) ** 2 / 100) * 100
         players = " ".join(digest[:12] for digest in found[0].players)
-        return f"`ringrift-node abtest start {group.parent} {players} --fixed --games {games}` halves the interval."
-    # A sentence about settings ends with it.
-    return "" if compared.about == "settings" else compared.settles
+        command = f"ringrift-node abtest start {group.parent} {players} --fixed --games {games}"
+        return f"Run `{command}` to halve the confidence interval."
+    # For a comparison of settings, `sentence` already includes this advice.
+    return "" if comparison.about == "settings" else comparison.settles
 
 
-def _has_own_champion(family: Family, row: Branch) -> bool:
-    model = family.table.models.get(family.standings[row.branch].champion)
-    return model is not None and model.config == row.branch
+def _has_own_champion(family: Family, branch: Branch) -> bool:
+    model = family.table.models.get(family.standings[branch.branch].champion)
+    return model is not None and model.config == branch.branch
 
 
 class _Run(Struct, frozen=True):
-    """The champions of a run, each since some spending, and what was spent at its start and its end."""
+    """A run's champions, each with the usage at its promotion, and the usage at the run's start and end."""
 
     key: str
     line: Sequence[tuple[float, str]]
@@ -212,109 +216,113 @@ class _Run(Struct, frozen=True):
     end: float
 
 
-def _read(family: Family, group: RunGroup, pool: Pool, at: str) -> Reading | None:
-    measure = MEASURES[at]
-    ours, controls = _sides(group)
-    if not ours:
+def _read(family: Family, group: RunGroup, pool: Pool, basis: str) -> Reading | None:
+    measure = MEASURES[basis]
+    experiments, controls = _sides(group)
+    if not experiments:
         return None
-    sides = [[_run(family, row, measure) for row in rows] for rows in (ours, controls)]
+    sides = [[_run(family, branch, measure) for branch in branches] for branches in (experiments, controls)]
     if not controls:
-        sides[1] = [_parent(family, ours[0], measure)]
+        sides[1] = [_parent(family, experiments[0], measure)]
     used = min(run.end - run.start for side in sides for run in side)
-    spent = TEXTS[at](used)
+    spent = TEXTS[basis](used)
     if len(sides[0]) == len(sides[1]) == 1:
         players = tuple(value_at(run.line, run.start + used) or "" for (run,) in sides)
-        compared = _champions(family, pool, ours[0], *players) if all(players) else None
-        return Reading(at, spent, compared, players) if compared is not None else None
-    numbers = [_numbers(family, pool, side, used) for side in sides]
-    if any(len(found) < len(side) for found, side in zip(numbers, sides, strict=True)):
+        comparison = _champions(family, pool, experiments[0], *players) if all(players) else None
+        return Reading(basis, spent, comparison, players) if comparison is not None else None
+    scores = [_numbers(family, pool, side, used) for side in sides]
+    if any(len(side_scores) < len(side) for side_scores, side in zip(scores, sides, strict=True)):
         return None
     earlier = _earlier(family, group, pool, measure)
-    return Reading(at, spent, compare_settings(group.name, *numbers, spent=spent, earlier=earlier))
+    return Reading(basis, spent, compare_settings(group.name, *scores, spent=spent, earlier=earlier))
 
 
 def _sides(group: RunGroup) -> tuple[list[Branch], list[Branch]]:
-    """Runs with the changes, and control runs; without those that ended early, if others are left."""
-    ours, controls = ([row for row in group.runs if row.spec.control is control] for control in (False, True))
-    return _whole(ours), _whole(controls)
+    """Split a group into experiment runs and control runs. Omit runs that ended early, unless a side has no others."""
+    experiments, controls = ([run for run in group.runs if run.spec.control is control] for control in (False, True))
+    return _whole(experiments), _whole(controls)
 
 
-def _whole(rows: list[Branch]) -> list[Branch]:
-    return [row for row in rows if row.status not in EARLY_ENDS] or rows
+def _whole(runs: list[Branch]) -> list[Branch]:
+    return [run for run in runs if run.status not in EARLY_ENDS] or runs
 
 
-def _run(family: Family, row: Branch, measure: Measure) -> _Run:
-    standing, start, taken = family.standings[row.branch], measure(row.start), row.taken_over
+def _run(family: Family, branch: Branch, measure: Measure) -> _Run:
+    standing, start, takeover = family.standings[branch.branch], measure(branch.start), branch.taken_over
     end = max(measure(standing.spent), start)
-    line = _promotions(family, row.branch, measure)
-    if not row.spec.anew:
-        line = [(start, value_at(_promotions(family, family.parent, measure), start) or row.model), *line]
-    if taken is not None and taken.model is not None:
-        line = sorted([*line, (measure(taken.model.spent or Spent()), taken.champion)])
-    if standing.champion and standing.champion != (line[-1][1] if line else ""):
-        line.append((end, standing.champion))
-    return _Run(row.branch, line, start, end)
+    timeline = _promotions(family, branch.branch, measure)
+    if not branch.spec.anew:
+        timeline = [(start, value_at(_promotions(family, family.parent, measure), start) or branch.model), *timeline]
+    if takeover is not None and takeover.model is not None:
+        timeline = sorted([*timeline, (measure(takeover.model.spent or Spent()), takeover.champion)])
+    if standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
+        timeline.append((end, standing.champion))
+    return _Run(branch.branch, timeline, start, end)
 
 
-def _parent(family: Family, row: Branch, measure: Measure) -> _Run:
-    """What the parent did since the start of a branch, until it took that over."""
-    standing, start = family.standings[family.parent], measure(row.start)
-    line, end = _promotions(family, family.parent, measure), measure(standing.spent)
-    moved = row.taken_over.champion if row.taken_over is not None and row.taken_over.model is not None else ""
-    if moved:
-        since = next(at for at, digest in line if digest == moved)
-        line, end = [one for one in line if one[0] <= since and one[1] != moved], since
-    elif standing.champion and standing.champion != (line[-1][1] if line else ""):
-        line.append((end, standing.champion))
-    return _Run(family.parent, line, start, max(end, start))
+def _parent(family: Family, branch: Branch, measure: Measure) -> _Run:
+    """Return the parent config's run from the start of a branch until now, or until it took over the branch."""
+    standing, start = family.standings[family.parent], measure(branch.start)
+    timeline, end = _promotions(family, family.parent, measure), measure(standing.spent)
+    adopted_champion = (
+        branch.taken_over.champion if branch.taken_over is not None and branch.taken_over.model is not None else ""
+    )
+    if adopted_champion:
+        since = next(at for at, digest in timeline if digest == adopted_champion)
+        timeline, end = [entry for entry in timeline if entry[0] <= since and entry[1] != adopted_champion], since
+    elif standing.champion and standing.champion != (timeline[-1][1] if timeline else ""):
+        timeline.append((end, standing.champion))
+    return _Run(family.parent, timeline, start, max(end, start))
 
 
 def _promotions(family: Family, key: str, measure: Measure) -> list[tuple[float, str]]:
-    """The champions of a config, each with what had been spent when it became one."""
-    models = [one for one in family.table.models.values() if one.config == key and one.promoted_at_ms]
-    models.sort(key=lambda one: (measure(one.spent or Spent()), one.promoted_at_ms))
-    return [(measure(one.spent or Spent()), one.digest) for one in models]
+    """Return the champions of a config, each with the machine time or cost at which it was promoted."""
+    models = [model for model in family.table.models.values() if model.config == key and model.promoted_at_ms]
+    models.sort(key=lambda model: (measure(model.spent or Spent()), model.promoted_at_ms))
+    return [(measure(model.spent or Spent()), model.digest) for model in models]
 
 
-def _champions(family: Family, pool: Pool, row: Branch, us: str, them: str) -> Comparison | None:
-    """One run of each, by the champions that they had; None while these have not met."""
+def _champions(family: Family, pool: Pool, branch: Branch, us: str, them: str) -> Comparison | None:
+    """Compare two single runs by their champions. Return None if no games connect the two champions."""
     name, other = _name(family, us), _name(family, them)
     if us == them:
         return compare_champions(name, name, 0.0, 0.0)
-    if _as_made(family, us).config != row.branch:
-        name = f"{name} (which {row.spec.group} began with)"
-    found = pool.difference(participant(us, family.config), participant(them, family.config))
-    return compare_champions(name, other, *found) if found is not None else None
+    if _as_made(family, us).config != branch.branch:
+        name = f"{name} (the initial champion of {branch.spec.group})"
+    elo_difference = pool.difference(participant(us, family.config), participant(them, family.config))
+    return compare_champions(name, other, *elo_difference) if elo_difference is not None else None
 
 
 def _numbers(family: Family, pool: Pool, runs: Iterable[_Run], used: float) -> list[float]:
-    """Of each run whose champions are rated, their mean Elo in the last quarter of what it spent."""
-    found = []
+    """Return the score of each run with rated champions: their mean Elo over the last quarter of the run."""
+    scores = []
     for run in runs:
         rated = [(at, pool.elo.get(participant(digest, family.config))) for at, digest in run.line]
-        line = [(at, elo) for at, elo in rated if elo is not None]
-        found.append(number_of_run(line, run.start, run.start + used))
-    return [one for one in found if one is not None]
+        timeline = [(at, elo) for at, elo in rated if elo is not None]
+        scores.append(number_of_run(timeline, run.start, run.start + used))
+    return [score for score in scores if score is not None]
 
 
 def _earlier(family: Family, group: RunGroup, pool: Pool, measure: Measure) -> list[list[float]]:
-    """The numbers of other runs with the same settings that have used their time: they tell how much runs differ."""
-    found = []
-    for other in groups_of(family.branches).values():
-        for rows in _sides(other) if other.name not in {group.name, *family.populations} else ():
-            if len(rows) > 1 and all(row.status is BranchStatus.COMPLETED for row in rows):
-                runs = [_run(family, row, measure) for row in rows]
-                found.append(_numbers(family, pool, runs, min(run.end - run.start for run in runs)))
-    return found
+    """Return the scores of other completed groups of identical runs, which are used to estimate run-to-run variance."""
+    scores = []
+    for other_group in groups_of(family.branches).values():
+        for branches in _sides(other_group) if other_group.name not in {group.name, *family.populations} else ():
+            if len(branches) > 1 and all(branch.status is BranchStatus.COMPLETED for branch in branches):
+                runs = [_run(family, branch, measure) for branch in branches]
+                scores.append(_numbers(family, pool, runs, min(run.end - run.start for run in runs)))
+    return scores
 
 
 def _name(family: Family, digest: str) -> str:
-    """A champion as sentences call it: `g12 of slow`."""
+    """Return the display name of a champion, such as `g12 of slow`."""
     model = _as_made(family, digest)
     return f"g{model.generation} of {model.config.removeprefix(f'{family.parent}.')}"
 
 
 def _as_made(family: Family, digest: str) -> Model:
-    """A champion as the branch had it that made it, also when the parent has it now."""
-    taken = [row.taken_over.model for row in family.branches if row.taken_over is not None]
-    return next((one for one in taken if one is not None and one.digest == digest), family.table.models[digest])
+    """Return a champion's model record as the branch that trained it stored it, even after a takeover by the parent."""
+    adopted_models = [branch.taken_over.model for branch in family.branches if branch.taken_over is not None]
+    return next(
+        (model for model in adopted_models if model is not None and model.digest == digest), family.table.models[digest]
+    )

@@ -1,10 +1,12 @@
-"""Comparisons of two ways of learning: how much better a branch learns than its parent, and how sure that is.
+"""Estimates how much better an experiment branch trains than its parent config, with a confidence interval.
 
-One run of each tells which champion is stronger, and nothing about the settings, since runs of the same settings differ
-too. Several runs are compared by one number each; checkpoints of one run are not several runs.
+A single run per side shows which champion is stronger, but not which settings are better, because runs with identical
+settings also differ. With several runs per side, each run is reduced to one score. Checkpoints of one run do not count
+as separate runs.
 
-Differences are in whole Elo, and positive ones are in favour of the first side. Bounds are rounded outwards, and a side
-is called better or worse only if its whole interval is, so that no sentence contradicts its numbers.
+Differences are in whole Elo points, and a positive difference favours the first side. Interval bounds are rounded
+outwards, and a side is reported as better or worse only if the interval excludes zero, so a summary never contradicts
+its numbers.
 """
 
 from __future__ import annotations
@@ -20,65 +22,65 @@ from msgspec import Struct
 
 from statemachine.evaluation.abtests import MOST_ELO, half_interval
 
-#: equal sides are called different in at most this share of the comparisons
+#: The significance level: the maximum probability of reporting a difference between equal sides.
 ERROR = 0.05
-#: a difference that is said to be found is found in this share of the cases
+#: The statistical power: the probability of detecting a difference that is reported as detectable.
 POWER = 0.8
-#: the part of a run, at its end, whose champions are its number
+#: The final fraction of a run over which the Elo of its champions is averaged to give the run's score.
 LAST_PART = 0.25
-#: runs that differ by less have the same champion, which does not tell how much runs differ
+#: Runs with a smaller Elo standard deviation share one champion, so they give no estimate of run-to-run variance.
 MIN_SPREAD = 1.0
-#: the weights of Simpson's rule for 16 steps
+#: The weights of Simpson's rule for 16 steps.
 SIMPSON = (1, *(4, 2) * 7, 4, 1)
 
-ONE_OF_EACH = "One run of each says nothing about the settings."
+ONE_OF_EACH = "One run per side is not enough to compare the settings."
 
-#: machine time or cost that was spent, and what there was from then on, in the order of the first
+#: `Line` is a timeline: pairs of machine time or cost and the value from that point on, in ascending order.
 T = TypeVar("T")
 Line = Sequence[tuple[float, T]]
-#: the numbers of runs with the same settings
+#: The scores of runs with identical settings.
 Runs = Sequence[float]
 
 
 class Comparison(Struct, frozen=True):
-    """What may be concluded about two sides, and in which words."""
+    """The result of comparing two sides, with a human-readable summary."""
 
     difference: int
-    #: bounds of the 95 % interval; 2,000 either way where nothing is known
+    #: The bounds of the 95 % confidence interval, or -2,000 and 2,000 if it cannot be estimated.
     low: int
     high: int
-    #: of the first side and of the other
+    #: The number of runs on the first side and on the second side.
     runs: tuple[int, int]
     about: Literal["champions", "settings"]
-    #: the first side
+    #: How the first side compares with the second.
     verdict: Literal["better", "worse", "undecided"]
-    #: all that is to be said, `settles` too where it is about the settings
+    #: The complete summary. For a comparison of settings, it includes the text of `settles`.
     sentence: str
-    #: what would find a smaller difference; empty when it is decided, or not known
+    #: Advice on how to detect a smaller difference. Empty if the result is conclusive or no estimate is possible.
     settles: str = ""
 
 
 class Spread(Struct, frozen=True):
-    """How much runs of the same settings differ: a standard deviation in Elo, and its degrees of freedom."""
+    """The variation between runs with identical settings: a standard deviation in Elo and its degrees of freedom."""
 
     elo: float = 0.0
     freedom: int = 0
 
 
 def value_at(line: Line[T], spent: float) -> T | None:
-    """What a line of champions had come to at a machine time or cost; None before its first champion."""
-    found = None
+    """Return the value of a timeline at the given machine time or cost, or None before its first entry."""
+    current = None
     for since, value in line:
         if since > spent:
             break
-        found = value
-    return found
+        current = value
+    return current
 
 
 def number_of_run(line: Line[float], start: float, end: float) -> float | None:
-    """The mean Elo of a run's champions over the last quarter of its machine time; None if it had no champion then.
+    """Return the mean Elo of a run's champions over the last quarter of the run, or None if it had no champion then.
 
-    `line` has the machine time of each promotion and the champion's Elo. The run went from `start` to `end`.
+    `line` holds the machine time of each promotion and the new champion's Elo. The run lasted from `start` to `end`.
     """
     since = end - LAST_PART * (end - start)
     first = value_at(line, since)
@@ -91,92 +93,96 @@ def number_of_run(line: Line[float], start: float, end: float) -> float | None:
 
 
 def compare_champions(champion: str, other: str, elo: float, stderr: float) -> Comparison:
-    """One run of each: whether a branch's champion is stronger than the other one.
+    """Compare two single runs by testing whether the branch's champion is stronger than the other champion.
 
-    `elo` is the difference of their ratings, and `stderr` the standard error of this difference. Both stand in the row
-    of `champion` when `rankings` of `evaluation/elo.py` holds the other one at 0. The errors of two ratings do not add
-    up to it: a great part of them is how far both are from the baseline.
+    `elo` is the rating difference and `stderr` is its standard error. Both come from the entry for `champion` when
+    `rankings` in `evaluation/elo.py` anchors the other champion at 0. Do not derive `stderr` from the errors of two
+    separate ratings, which largely reflect their shared distance from the baseline.
     """
-    half = half_interval(ERROR) * stderr
-    low, high = math.floor(elo - half), math.ceil(elo + half)
+    half_width = half_interval(ERROR) * stderr
+    low, high = math.floor(elo - half_width), math.ceil(elo + half_width)
     difference = round(elo)
-    settles = ""
+    advice = ""
     if low > 0:
-        sentence = f"{champion} is stronger than {other}: {difference:+d} Elo ({low} to {high}). {ONE_OF_EACH}"
+        summary = f"{champion} is stronger than {other}: {difference:+d} Elo ({low} to {high}). {ONE_OF_EACH}"
     elif high < 0:
-        sentence = f"{other} is stronger than {champion}: {-difference:+d} Elo ({-high} to {-low}). {ONE_OF_EACH}"
+        summary = f"{other} is stronger than {champion}: {-difference:+d} Elo ({-high} to {-low}). {ONE_OF_EACH}"
     elif champion == other:
-        sentence = f"Both have the same champion, {champion}."
+        summary = f"Both runs have the same champion, {champion}."
     else:
-        sentence = f"No difference between {champion} and {other} is found: {difference:+d} Elo ({low} to {high})."
-        finds = (half_interval(ERROR) + half_interval(2 - 2 * POWER)) * stderr / 2
-        settles = f"4 times as many games would find {_tens(finds)} Elo."
-    return Comparison(difference, low, high, (1, 1), "champions", _verdict(low, high), sentence, settles)
+        summary = f"No significant difference between {champion} and {other}: {difference:+d} Elo ({low} to {high})."
+        detectable_elo = (half_interval(ERROR) + half_interval(2 - 2 * POWER)) * stderr / 2
+        advice = f"Playing 4 times as many games would detect a difference of {_tens(detectable_elo)} Elo."
+    return Comparison(difference, low, high, (1, 1), "champions", _verdict(low, high), summary, advice)
 
 
 def compare_settings(
     branch: str, runs: Runs, others: Runs, *, spent: str = "", earlier: Iterable[Runs] = ()
 ) -> Comparison:
-    """Several runs of each: whether the settings of a branch learn better than those of its parent.
+    """Test whether a branch's settings train better than its parent's, using several runs per side.
 
-    Each run has one number, see `number_of_run`. `spent` is what each has had, such as "40 GPU hours".
+    Each run is represented by one score (see `number_of_run`). `spent` describes the usage of each run, such as "40 GPU
+    hours".
 
-    Without `earlier` the interval is Welch's. With runs of earlier settings, a group for each, the spread is that of
-    all groups, but no less than that of the compared runs. Then two runs of each can be enough. But where these spread
-    twice as much as earlier ones, 12 % of equal settings are called different with two runs of each, 9 % with three.
+    Without `earlier`, the result is Welch's interval. `earlier` holds one group of scores for each earlier experiment.
+    The variance is then pooled over all groups, but is at least that of the compared runs, and two runs per side can be
+    enough. However, if the compared runs have twice the standard deviation of the earlier runs, the false positive rate
+    is 12 % with two runs per side and 9 % with three.
 
-    The error is that of one look at one branch. Whoever looks after each new run, until there are five of each, calls
-    10 % of equal settings different; of four branches beside one parent, one is called different in 12 to 14 % of
-    cases.
+    The significance level applies to a single test of a single branch. Testing after every new run, up to five per
+    side, raises the false positive rate to 10 %. Comparing four branches with one parent raises it to between 12 and 14
+    %.
     """
     counts = len(runs), len(others)
-    exact = fmean(runs) - fmean(others)
-    difference = round(exact)
+    mean_difference = fmean(runs) - fmean(others)
+    difference = round(mean_difference)
     groups = list(earlier)
-    before, all_runs = spread_of(groups), spread_of([runs, others, *groups])
-    after = _runs(*counts)
-    if min(counts) < 2 or not all_runs.elo:
+    earlier_spread, pooled_spread = spread_of(groups), spread_of([runs, others, *groups])
+    run_counts_text = _runs(*counts)
+    if min(counts) < 2 or not pooled_spread.elo:
         low, high = -int(MOST_ELO), int(MOST_ELO)
-        reason = " One run says nothing about the settings." if min(counts) < 2 else ""
-        sentence = f"Not decided: {difference:+d} Elo ({after}).{reason}"
+        reason = " One run is not enough to compare the settings." if min(counts) < 2 else ""
+        summary = f"Inconclusive: {difference:+d} Elo ({run_counts_text}).{reason}"
     else:
         error, freedom = _welch(runs, others)
-        if before.freedom:
-            error = max(error, all_runs.elo * math.sqrt(1 / counts[0] + 1 / counts[1]))
-            freedom = all_runs.freedom
-        half = t_quantile(ERROR, freedom) * error
-        low, high = math.floor(exact - half), math.ceil(exact + half)
+        if earlier_spread.freedom:
+            error = max(error, pooled_spread.elo * math.sqrt(1 / counts[0] + 1 / counts[1]))
+            freedom = pooled_spread.freedom
+        half_width = t_quantile(ERROR, freedom) * error
+        low, high = math.floor(mean_difference - half_width), math.ceil(mean_difference + half_width)
         if low <= 0 <= high:
-            sentence = f"Not decided: {difference:+d} Elo ({low} to {high}; {after})."
+            summary = f"Inconclusive: {difference:+d} Elo ({low} to {high}; {run_counts_text})."
         else:
-            word, when = "better" if low > 0 else "worse", f" after {spent}" if spent else ""
-            details = f"{difference:+d} Elo{when} ({low} to {high}; {after})"
-            sentence = f'"{branch}" learns {word} than its parent: {details}.'
+            direction, usage_text = "better" if low > 0 else "worse", f" after {spent}" if spent else ""
+            details = f"{difference:+d} Elo{usage_text} ({low} to {high}; {run_counts_text})"
+            summary = f'"{branch}" learns {direction} than its parent: {details}.'
     verdict = _verdict(low, high)
-    settles = ""
-    if verdict == "undecided" and all_runs.elo:
-        more = _more_runs(min(counts))
-        spread = Spread(all_runs.elo, before.freedom)
-        settles = f"{more} runs of each would find {_tens(found_by(more, spread))} Elo."
-        sentence += f" {settles}"
-    return Comparison(difference, low, high, counts, "settings", verdict, sentence, settles)
+    advice = ""
+    if verdict == "undecided" and pooled_spread.elo:
+        suggested_runs = _more_runs(min(counts))
+        spread = Spread(pooled_spread.elo, earlier_spread.freedom)
+        detectable_elo = _tens(found_by(suggested_runs, spread))
+        advice = f"{suggested_runs} runs per side would detect a difference of {detectable_elo} Elo."
+        summary += f" {advice}"
+    return Comparison(difference, low, high, counts, "settings", verdict, summary, advice)
 
 
 def spread_of(groups: Iterable[Runs]) -> Spread:
-    """The spread of runs around the means of their settings, pooled over groups of runs with the same settings."""
-    several = [group for group in groups if len(group) > 1]
-    freedom = sum(len(group) - 1 for group in several)
-    spread = math.sqrt(sum(map(_squares, several)) / freedom) if freedom else 0.0
+    """Return the pooled standard deviation of run scores, given groups of runs with identical settings."""
+    repeated_groups = [group for group in groups if len(group) > 1]
+    freedom = sum(len(group) - 1 for group in repeated_groups)
+    spread = math.sqrt(sum(map(_squares, repeated_groups)) / freedom) if freedom else 0.0
     return Spread(spread, freedom) if spread >= MIN_SPREAD else Spread()
 
 
 def found_by(runs: int, spread: Spread) -> float:
-    """The difference in Elo that so many runs of each, at least two, find in 8 of 10 cases.
+    """Return the Elo difference that `runs` runs per side (at least 2) detect with 80 % power.
 
-    The degrees of freedom are those of earlier settings, whose runs are then compared with; none is Welch's interval.
+    `spread.freedom` is the degrees of freedom that earlier experiments contribute. If it is 0, Welch's interval is
+    assumed.
     """
-    # Both corrections are fitted to simulated cases: Welch's degrees of freedom are fewer than those of all runs, and a
-    # spread that is no less than that of the compared runs is on average more than the pooled one.
+    # Both corrections were fitted to simulations. Welch's test has fewer degrees of freedom than the pooled test, and a
+    # standard deviation that is bounded below by that of the compared runs exceeds the pooled value on average.
     if spread.freedom:
         freedom, factor = 2.0 * (runs - 1) + spread.freedom, 1 + 0.24 / runs
     else:
@@ -187,28 +193,28 @@ def found_by(runs: int, spread: Spread) -> float:
 
 @lru_cache(1024)
 def t_quantile(error: float, freedom: float) -> float:
-    """The size that Student's t exceeds with this probability, for one degree of freedom or more."""
-    # With t = sqrt(freedom) tan(angle) the density is a power of the cosine. It falls, so that each of Newton's steps
-    # ends before the angle that is looked for.
+    """Return the two-sided critical value of Student's t distribution. `freedom` must be at least 1."""
+    # Substituting t = sqrt(freedom) tan(angle) turns the density into a power of the cosine. The density is decreasing,
+    # so Newton's method never overshoots the target angle.
     scale = 2 * math.exp(math.lgamma((freedom + 1) / 2) - math.lgamma(freedom / 2)) / math.sqrt(math.pi)
 
     def density(angle: float) -> float:
         return scale * math.pow(math.cos(angle), freedom - 1)
 
     angle = 0.0
-    left = 1 - error
-    while left > 1e-9:
-        step = left / density(angle)
-        left -= step / 48 * sum(w * density(angle + step * k / 16) for k, w in enumerate(SIMPSON))
+    remaining_mass = 1 - error
+    while remaining_mass > 1e-9:
+        step = remaining_mass / density(angle)
+        remaining_mass -= step / 48 * sum(w * density(angle + step * k / 16) for k, w in enumerate(SIMPSON))
         angle += step
     return math.sqrt(freedom) * math.tan(angle)
 
 
 def _welch(a: Runs, b: Runs) -> tuple[float, float]:
-    """The standard error of the difference of two means, and its degrees of freedom."""
+    """Return the standard error of the difference between two means, and its Welch degrees of freedom."""
     n, m = len(a) - 1, len(b) - 1
     x, y = _squares(a) / n / len(a), _squares(b) / m / len(b)
-    # Both are zero where only earlier runs differ.
+    # Both variances are zero if only the earlier runs differ from each other.
     return math.sqrt(x + y), (x + y) ** 2 / (x * x / n + y * y / m) if x + y else 1.0
 
 
@@ -221,12 +227,16 @@ def _verdict(low: int, high: int) -> Literal["better", "worse", "undecided"]:
     return "better" if low > 0 else "worse" if high < 0 else "undecided"
 
 
-def _runs(ours: int, theirs: int) -> str:
-    return f"{ours} run{'s' * (ours > 1)} of each" if ours == theirs else f"{ours} against {theirs} runs"
+def _runs(first_count: int, second_count: int) -> str:
+    return (
+        f"{first_count} run{'s' * (first_count > 1)} per side"
+        if first_count == second_count
+        else f"{first_count} against {second_count} runs"
+    )
 
 
 def _more_runs(runs: int) -> int:
-    """The next number of runs that is worth its machine time."""
+    """Return the next larger number of runs per side to recommend."""
     return next((more for more in (3, 5) if more > runs), 2 * runs)
 
 

@@ -1,4 +1,4 @@
-"""Heuristics: new weights play against those in use, and take their place when they are stronger."""
+"""Plays new heuristic weights against the current weights, which they replace if they are stronger."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 from statemachine.types import Format
 
-#: what a candidate is called in the results of its games
+#: The player name under which the results of candidate weights are reported.
 CANDIDATE = "candidate"
 
 
 def try_weights(state: State) -> list[Command]:
-    """Start a test for the newest weights of each config; one at a time."""
+    """Start an SPRT match for the newest heuristic weights of each config, unless such a match is already running."""
     if state.cluster.feature_level < heuristics.LEVEL:
         return []
     return [command for key, config in state.configs().items() for command in _test(state, key, config)]
 
 
 def evaluation_of(state: State, key: str, games: int) -> AddWork:
-    """The item that has a candidate of a search play so many games against the present weights of a config."""
-    present = heuristics.player(heuristics.weights(state, key))
-    (item,) = next_evaluations(state, Pairing(key, CANDIDATE, present, games, groups=games), ["candidate"])
-    # Each evaluation has a seed of its own, from its name.
+    """Build the work item in which a search candidate plays `games` games against the config's current weights."""
+    current_player = heuristics.player(heuristics.weights(state, key))
+    (item,) = next_evaluations(state, Pairing(key, CANDIDATE, current_player, games, groups=games), ["candidate"])
+    # Omit the seed, so that each evaluation derives its own seed from its name.
     params = {name: value for name, value in item.params.items() if name != "seed"}
     return replace(item, work_type="search", params=params | {"a": WEIGHTS})
 
@@ -53,6 +53,6 @@ def _test(state: State, key: str, config: GameConfig) -> list[Command]:
             players=players,
             games=gate.cap_games,
             elo=max(gate.elo1, 1),
-            note="whether selfplay should use the new weights of its heuristic",
+            note="decides whether self-play should use the new heuristic weights",
         )
     ]

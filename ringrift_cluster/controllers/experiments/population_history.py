@@ -1,4 +1,4 @@
-"""The history of a population: who was how strong with which settings, and who went on from whom."""
+"""The history of a population-based training run: the members' ratings, settings and replacements."""
 
 from __future__ import annotations
 
@@ -12,48 +12,48 @@ from statemachine.commands.populations import ROUNDS
 from statemachine.schema.populations import Population
 
 
-def history(row: Population) -> PopulationView:
-    """All rounds, oldest first. A member has the settings of its start until it goes on from another one."""
-    vary = row.spec.vary
-    settings = {one.branch: varying(vary, one.changes) for one in row.spec.members}
-    rounds, hours = [], row.spec.machine_ms / HOUR_MS
-    for one in row.rounds:
-        ranked = sorted(one.elo.items(), key=lambda rated: -rated[1][0])
+def history(population: Population) -> PopulationView:
+    """Return all rounds, oldest first. A member keeps its initial settings until it is replaced."""
+    vary = population.spec.vary
+    settings = {entry.branch: varying(vary, entry.changes) for entry in population.spec.members}
+    rounds, hours = [], population.spec.machine_ms / HOUR_MS
+    for entry in population.rounds:
+        ranked = sorted(entry.elo.items(), key=lambda rated: -rated[1][0])
         members = [RatedMember(name, elo, stderr, settings[name]) for name, (elo, stderr) in ranked]
-        if one.weakest:
-            settings[one.weakest] = varying(vary, one.changes)
+        if entry.weakest:
+            settings[entry.weakest] = varying(vary, entry.changes)
         rounds.append(
             PopulationRound(
-                gpu_hours=hours * one.number / ROUNDS,
+                gpu_hours=hours * entry.number / ROUNDS,
                 members=members,
-                weakest=one.weakest,
-                strongest=one.strongest,
-                settings=settings.get(one.weakest, {}),
+                weakest=entry.weakest,
+                strongest=entry.strongest,
+                settings=settings.get(entry.weakest, {}),
             )
         )
-    strongest = next((one.members[0].branch for one in reversed(rounds) if one.members), "")
+    strongest = next((entry.members[0].branch for entry in reversed(rounds) if entry.members), "")
     return PopulationView(vary, hours, strongest, rounds)
 
 
 def varying(vary: Mapping[str, str], changes: Mapping[str, str]) -> dict[str, str]:
-    """The values of the fields that vary, as people write them."""
+    """Return the values of the varied settings in human-readable form."""
     values = {path: msgspec.json.decode(changes[path]) for path in vary}
     return {path: value if isinstance(value, str) else changes[path] for path, value in values.items()}
 
 
-def what_next(row: Population, *, running: bool, taken_over: bool) -> str:
-    """What comes next for a population, or what a person can do with it."""
+def what_next(population: Population, *, running: bool, taken_over: bool) -> str:
+    """Describe the next step of a population-based training run, or the action that the user can take."""
     if running:
-        last = row.rounds[-1].number if row.rounds else 0
-        hours = row.spec.machine_ms / HOUR_MS
-        return f"Its next matches are after {hours * (last + 1) / ROUNDS:.3g} of {hours:g} GPU hours."
-    if not row.is_over:
-        return "Its last matches say who is strongest."
-    strongest = history(row).strongest
+        last_round = population.rounds[-1].number if population.rounds else 0
+        hours = population.spec.machine_ms / HOUR_MS
+        return f"The next round of matches starts after {hours * (last_round + 1) / ROUNDS:.3g} of {hours:g} GPU hours."
+    if not population.is_over:
+        return "The final round of matches will determine the strongest member."
+    strongest = history(population).strongest
     if not strongest:
-        return "No member has made a champion of its own, or their matches were not played."
+        return "No member has promoted a champion of its own, or the matches between members were not played."
     if taken_over:
         return ""
-    member = strongest.removeprefix(f"{row.spec.parent}.")
-    command = f"ringrift-node branch take-over {row.spec.parent} {member} --reason TEXT"
-    return f"`{command}` has {row.spec.parent} go on with the strongest."
+    member = strongest.removeprefix(f"{population.spec.parent}.")
+    command = f"ringrift-node branch take-over {population.spec.parent} {member} --reason TEXT"
+    return f"Run `{command}` to continue {population.spec.parent} from the strongest member."

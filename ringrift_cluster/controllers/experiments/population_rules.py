@@ -1,7 +1,8 @@
-"""The rules of a population: branches learn side by side, and now and then the strongest takes a weak one's place.
+"""The selection and mutation rules of population-based training (PBT).
 
-A copy of the strongest learns with settings that are varied around its own. Each varied setting has a range, such as
-1e-4..1e-2,log or 2..8 or 64|128. Its ends are limits, as in a search: no value leaves them.
+Experiment branches train in parallel, and a weak branch is periodically replaced by a copy of the strongest, with
+perturbed settings. Each varied setting has a range, such as 1e-4..1e-2,log or 2..8 or 64|128. As in a parameter search,
+values never leave their range.
 """
 
 from __future__ import annotations
@@ -21,46 +22,48 @@ from ringrift_cluster.protocol.ranges import dimension, parse_range
 from statemachine.experiments.searches import problem_of
 from statemachine.types import Dimension
 
-#: equally strong branches seem to differ in at most this share of the rounds
+#: The significance level: the maximum fraction of rounds in which equally strong branches appear to differ.
 ERROR = 0.05
-#: a variation changes the value by this factor where factors matter
+#: A mutation multiplies or divides a value on a logarithmic scale by this factor.
 FACTOR = 2.0
-#: and else by this part of the range, which is what doubling is of two decades
+#: A mutation moves a value on a linear scale by this fraction of its range. Doubling covers the same fraction of two
+#: orders of magnitude.
 STEP = 0.15
-#: a longer step would reach the ends of a narrow range only
+#: Maximum step as a fraction of the range. In a narrow range, longer steps would reach only the bounds.
 LONGEST_STEP = 1 / 3
-#: whole numbers above it are not told apart everywhere
+#: Maximum magnitude of a bound. Larger integers cannot be represented exactly everywhere.
 MOST = 10**15
-#: digits of a value that was chosen
+#: Minimum number of significant digits in a generated value.
 DIGITS = 3
 
 
 class Replacement(NamedTuple):
-    """A branch that goes on as a copy of another one."""
+    """The weakest branch, and the strongest branch whose copy replaces it."""
 
     weakest: str
     strongest: str
 
 
 def games_of_round(members: int) -> int:
-    """The games that each member of a population plays against the others in a round.
+    """Return the number of games that each population member plays against the others in one round.
 
-    The one that is then rated first is within 10 Elo of the truly strongest on average, where strengths spread by 40.
+    If the members' strengths have a spread of 40 Elo, the top-rated member is then within 10 Elo of the truly strongest
+    member on average.
     """
     return 10 * math.ceil((55 * math.log2(max(members, 2)) - 20) / 10)
 
 
 def replacement(ratings: Mapping[str, tuple[float, float]], *, always: bool = False) -> Replacement | None:
-    """Which member goes on as a copy of which; none while they may all be equally strong.
+    """Choose the member to replace and the member to copy. Return None if their ratings do not differ significantly.
 
-    Each has its Elo and standard error, from the games that the members played against each other alone. With `always`
-    the weakest is replaced whatever the games are worth.
+    `ratings` holds each member's Elo and standard error, computed only from games between members. If `always` is true,
+    the weakest member is replaced regardless of significance.
     """
     if len(ratings) < 2:
         return None
     weakest, strongest = (choose(ratings, key=lambda name: ratings[name][0]) for choose in (min, max))
     (low, low_error), (high, high_error) = ratings[weakest], ratings[strongest]
-    # Errors of ratings around their common mean cancel each other in part, those of differences do not.
+    # Ratings relative to their common mean have partly cancelling errors, so scale up the error of a difference.
     stderr = math.hypot(low_error, high_error) * math.sqrt(len(ratings) / (len(ratings) - 1))
     if weakest != strongest and (always or high - low > least_difference(len(ratings)) * stderr):
         return Replacement(weakest, strongest)
@@ -69,16 +72,19 @@ def replacement(ratings: Mapping[str, tuple[float, float]], *, always: bool = Fa
 
 @lru_cache
 def least_difference(members: int) -> float:
-    """By how many standard errors the strongest and the weakest member must differ: the studentised range."""
-    places = [k / 10 for k in range(-80, 81)]
+    """Return the significant gap between the strongest and weakest member, in standard errors (studentized range)."""
+    points = [k / 10 for k in range(-80, 81)]
     normal = NormalDist()
-    weights = [members * normal.pdf(place) / 10 for place in places]
-    below = [normal.cdf(place) for place in places]
+    weights = [members * normal.pdf(point) / 10 for point in points]
+    cumulative = [normal.cdf(point) for point in points]
     low, high = 0.0, 20.0
     for _ in range(30):
         width = (low + high) / 2
-        inside = (normal.cdf(place + width) - at for place, at in zip(places, below, strict=True))
-        if sum(weight * part ** (members - 1) for weight, part in zip(weights, inside, strict=True)) < 1 - ERROR:
+        inside = (normal.cdf(point + width) - lower_cdf for point, lower_cdf in zip(points, cumulative, strict=True))
+        if (
+            sum(weight * probability ** (members - 1) for weight, probability in zip(weights, inside, strict=True))
+            < 1 - ERROR
+        ):
             low = width
         else:
             high = width
@@ -86,67 +92,72 @@ def least_difference(members: int) -> float:
 
 
 def varied_setting(name: str, text: str) -> Dimension:
-    """A setting that a population varies, from its range. Raises ValueError, which says what is wrong with it.
+    """Parse the range of a setting that a population varies. Raise ValueError if the range is invalid.
 
-    Ends that are whole numbers mean whole numbers, so 0.0..2.0 is written where those in between are meant.
+    Integer bounds define an integer range, so write 0.0..2.0 to include fractional values.
     """
     try:
-        found = parse_range(name, text)
-        if found.start is not None:
-            raise ValueError("a population begins all over the range, so leave out start")
-        if isinstance(found.low, int) and isinstance(found.high, int) and not (found.choices or found.integer):
-            if found.high - found.low == 1:
-                low, high = found.low, found.high
-                raise ValueError(f"write {low}.0..{high}.0 for what lies between, or {low}|{high} for one of the two")
-            found = replace(found, integer=True)
-        one = dimension(name, found)
-        if problem := problem_of(one):
-            raise ValueError(f"it {problem}")
-        largest = max(abs(found.low), abs(found.high))
-        if largest > MOST or found.high - found.low < largest / 1e9:
-            raise ValueError("its ends must be below 1e15, and differ in their first nine digits")
+        parsed_range = parse_range(name, text)
+        if parsed_range.start is not None:
+            raise ValueError("remove `start`; the initial values of a population are spread over the whole range")
+        if (
+            isinstance(parsed_range.low, int)
+            and isinstance(parsed_range.high, int)
+            and not (parsed_range.choices or parsed_range.integer)
+        ):
+            if parsed_range.high - parsed_range.low == 1:
+                low, high = parsed_range.low, parsed_range.high
+                raise ValueError(f"ambiguous range; use {low}.0..{high}.0 for fractions or {low}|{high} for a choice")
+            parsed_range = replace(parsed_range, integer=True)
+        setting = dimension(name, parsed_range)
+        if problem := problem_of(setting):
+            raise ValueError(f"the setting {problem}")
+        largest = max(abs(parsed_range.low), abs(parsed_range.high))
+        if largest > MOST or parsed_range.high - parsed_range.low < largest / 1e9:
+            raise ValueError("the bounds must be below 1e15 in magnitude and differ within their first 9 digits")
     except ValueError as error:
         raise ValueError(f"{name}={text!r}: {error}") from error
-    return one
+    return setting
 
 
-def first_values(one: Dimension, members: int, rng: Random) -> tuple[str, ...]:
-    """A first value for each member, spread over the range: each part of it has one."""
-    if one.choices:
-        choices = rng.sample(one.choices, len(one.choices))
+def first_values(setting: Dimension, members: int, rng: Random) -> tuple[str, ...]:
+    """Return an initial value for each member, drawing one value from each equal part of the range."""
+    if setting.choices:
+        choices = rng.sample(setting.choices, len(setting.choices))
         values = [choices[k % len(choices)] for k in range(members)]
     else:
-        scale = _Scale(one)
+        scale = _Scale(setting)
         values = [scale.text(scale.number((k + rng.random()) / members)) for k in range(members)]
     rng.shuffle(values)
     return tuple(values)
 
 
-def vary(one: Dimension, value: str, rng: Random) -> str:
-    """The value of a copy: a step up or down from that of the strongest, which keeps its own.
+def vary(setting: Dimension, value: str, rng: Random) -> str:
+    """Return a mutated value for a copied member, one step above or below the original `value`.
 
-    Where factors matter it is doubled or halved, else changed by 15 % of the range, and a whole number by one or more.
-    A choice has no neighbours, so it becomes any other one. What is no number is drawn anew.
+    A value on a logarithmic scale is doubled or halved. Other numbers move by 15 % of the range, and integers by at
+    least 1. Choices are unordered, so any other choice may be picked. A non-numeric value is replaced by a random
+    value.
     """
-    if one.choices:
-        return rng.choice([choice for choice in one.choices if choice != value])
+    if setting.choices:
+        return rng.choice([choice for choice in setting.choices if choice != value])
     try:
         number = float(numbers.value(value))
     except ValueError:
-        return first_values(one, 1, rng)[0]
-    return _Scale(one).moved(number, rng.random() < 0.5)
+        return first_values(setting, 1, rng)[0]
+    return _Scale(setting).moved(number, rng.random() < 0.5)
 
 
 class _Scale:
-    """A range laid out from 0 to 1, so that equal steps matter equally."""
+    """Maps a linear or logarithmic range to the interval from 0 to 1."""
 
-    def __init__(self, one: Dimension) -> None:
-        self.one = one
-        self.low, self.high = float(one.low), float(one.high)
-        # Each whole number has its part of the range, the first and the last too.
-        rim = 0.5 if one.integer else 0.0
-        self.start = self._laid(self.low - rim)
-        self.length = self._laid(self.high + rim) - self.start
+    def __init__(self, setting: Dimension) -> None:
+        self.one = setting
+        self.low, self.high = float(setting.low), float(setting.high)
+        # Widen an integer range so that its bounds cover the same share as the other integers.
+        margin = 0.5 if setting.integer else 0.0
+        self.start = self._laid(self.low - margin)
+        self.length = self._laid(self.high + margin) - self.start
 
     def _laid(self, number: float) -> float:
         return math.log(number) if self.one.log else number
@@ -154,27 +165,27 @@ class _Scale:
     def place(self, number: float) -> float:
         return (self._laid(number) - self.start) / self.length
 
-    def number(self, place: float) -> float:
-        laid = self.start + place * self.length
-        return self.within(math.exp(laid) if self.one.log else laid)
+    def number(self, position: float) -> float:
+        transformed = self.start + position * self.length
+        return self.within(math.exp(transformed) if self.one.log else transformed)
 
     def within(self, number: float) -> float:
         return min(max(number, self.low), self.high)
 
     def moved(self, number: float, up: bool) -> str:
-        """The value a step from a number, or in the other direction where the end is near."""
+        """Return the value one step above or below `number`, reversing the direction if a bound is too close."""
         number = self.within(number)
         step = min(math.log(FACTOR) / self.length, LONGEST_STEP) if self.one.log else STEP
-        at, first, last = map(self.place, (number, self.low, self.high))
-        if (last - at if up else at - first) < step / 2:
+        position, first, last = map(self.place, (number, self.low, self.high))
+        if (last - position if up else position - first) < step / 2:
             up = not up
-        moved = self.number(at + step if up else at - step)
+        moved = self.number(position + step if up else position - step)
         if self.one.integer and round(moved) == round(number):
             moved = self.within(number + 1 if up else number - 1)
         return self.text(moved)
 
     def text(self, number: float) -> str:
-        """A number as people write it, with no more digits than tell it from its neighbours."""
+        """Format a number with the fewest digits that distinguish it from nearby values."""
         number = round(number) if self.one.integer else number
         for digits in range(DIGITS, 18):
             text = f"{number:.{digits}g}"

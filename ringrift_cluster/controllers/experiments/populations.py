@@ -1,8 +1,10 @@
-"""Populations: after each part of their machine time the champions of the members meet, and the weakest goes on from
-the strongest with settings varied around its own. One whose programs fail is the weakest.
+"""Runs the rounds of population-based training (PBT).
 
-The matches are a round robin, which is called after its round. So a new leader finds it, and goes on where the last one
-was. All that is left to chance follows from the seed of the population and the number of the round.
+After each fraction of the machine-time budget, the members' champions play each other. The weakest member is then
+replaced by a copy of the strongest, with mutated settings. A member whose jobs fail counts as the weakest.
+
+The matches form a round-robin plan that is named after the round, so a new leader can find the plan and resume it. All
+random choices derive from the population's seed and the round number.
 """
 
 from __future__ import annotations
@@ -34,70 +36,78 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults
 from statemachine.types import Format
 
-#: variations that are drawn before the settings of the strongest stay as they are, since the config takes none of them
+#: Number of attempts to draw a valid mutation. If all are invalid, the strongest member's settings are copied
+#: unchanged.
 DRAWS = 8
-#: the highest priority that an item can have
+#: The highest priority that a work item can have.
 MOST_URGENT = 1_000
-#: how a member ends that has no part in a round
+#: Members with one of these statuses do not take part in a round.
 GONE = frozenset({BranchStatus.CANCELLED, BranchStatus.FAILED})
 
 
 def run_populations(state: State) -> list[Command]:
-    """Begin the round that is due in each population, or end the one whose matches are over."""
-    return [command for row in state.populations.values() for command in _go_on(state, row)]
+    """For each population, start the round that is due, or end the round whose matches have finished."""
+    return [command for population in state.populations.values() for command in _go_on(state, population)]
 
 
-def members_of(state: State, row: Population) -> list[Branch]:
-    return [state.branches[spec.branch] for spec in row.spec.members]
+def members_of(state: State, population: Population) -> list[Branch]:
+    return [state.branches[spec.branch] for spec in population.spec.members]
 
 
-def _go_on(state: State, row: Population) -> list[Command]:
-    members = members_of(state, row)
+def _go_on(state: State, population: Population) -> list[Command]:
+    members = members_of(state, population)
     running = [one for one in members if one.status is BranchStatus.RUNNING]
-    last = row.rounds[-1].number if row.rounds else 0
-    # Once all have ended, a last round says who is strongest.
-    due = ROUNDS * spent_ms(state, members) // row.spec.machine_ms if running else ROUNDS
-    if running and due >= ROUNDS:
-        reason = f"its population has used its {row.spec.machine_ms / HOUR_MS:g} hours of machine time"
+    last_round = population.rounds[-1].number if population.rounds else 0
+    # After all members have ended, a final round determines the strongest.
+    due_round = ROUNDS * spent_ms(state, members) // population.spec.machine_ms if running else ROUNDS
+    if running and due_round >= ROUNDS:
+        reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
         return [EndBranch(one.branch, str(BranchStatus.COMPLETED), reason) for one in running]
-    plans = (state.plans.get(row.plan(number)) for number in range(last + 1, due + 1))
-    plan = next(((number, one) for number, one in enumerate(plans, last + 1) if one is not None), None)
+    plans = (state.plans.get(population.plan(number)) for number in range(last_round + 1, due_round + 1))
+    plan = next(((number, one) for number, one in enumerate(plans, last_round + 1) if one is not None), None)
     if plan is not None:
         number, matches = plan
-        over = matches.status is not PlanStatus.RUNNING
-        return [EndRound(row.spec.population, _read(state, row, number, matches))] if over else []
-    if due <= last:
+        is_finished = matches.status is not PlanStatus.RUNNING
+        return [EndRound(population.spec.population, _read(state, population, number, matches))] if is_finished else []
+    if due_round <= last_round:
         return []
-    return [_begin(state, row, due, running or [one for one in members if one.status is BranchStatus.COMPLETED])]
+    return [
+        _begin(
+            state, population, due_round, running or [one for one in members if one.status is BranchStatus.COMPLETED]
+        )
+    ]
 
 
-def _failed(state: State, row: Population) -> list[Branch]:
-    """Members whose programs failed, as they may with the settings that they had."""
-    return [one for one in members_of(state, row) if one.status is BranchStatus.FAILED]
+def _failed(state: State, population: Population) -> list[Branch]:
+    """Return the members whose jobs failed, possibly because of their settings."""
+    return [member for member in members_of(state, population) if member.status is BranchStatus.FAILED]
 
 
 def spent_ms(state: State, members: list[Branch]) -> int:
-    """The machine time that the members have used together."""
-    spent = spending.until_now(state, [one.branch for one in members])
-    return sum(spent[one.branch].machine_ms - one.start.machine_ms for one in members)
+    """Return the total machine time that the members have used."""
+    spent = spending.until_now(state, [member.branch for member in members])
+    return sum(spent[member.branch].machine_ms - member.start.machine_ms for member in members)
 
 
-def _begin(state: State, row: Population, number: int, members: list[Branch]) -> Command:
-    """Start the matches of a round; end it at once where all have the same champion."""
-    parent = row.spec.parent
+def _begin(state: State, population: Population, number: int, members: list[Branch]) -> Command:
+    """Start the matches of a round, or end the round immediately if all members have the same champion."""
+    parent = population.spec.parent
     config = state.configs()[parent]
     champions = {one.branch: queries.champion(state, one.branch) for one in members}
-    there = [one for one in members if is_available(state, champions[one.branch])]
-    players = tuple(participant(one, config) for one in dict.fromkeys(champions[one.branch] for one in there))
+    available = [one for one in members if is_available(state, champions[one.branch])]
+    players = tuple(participant(one, config) for one in dict.fromkeys(champions[one.branch] for one in available))
     if len(players) < 2:
-        made = [one for one in there if _made(state, one, champions[one.branch])]
-        return EndRound(row.spec.population, _round(state, row, number, {}, _failed(state, row), made))
-    size = group_games(config)
-    games = max(games_of_round(len(players)) // (len(players) - 1) // size, 1) * size
-    # Tests of candidates never end, and a member that waits learns in vain.
+        champion_trainers = [one for one in available if _made(state, one, champions[one.branch])]
+        return EndRound(
+            population.spec.population,
+            _round(state, population, number, {}, _failed(state, population), champion_trainers),
+        )
+    group_size = group_games(config)
+    games = max(games_of_round(len(players)) // (len(players) - 1) // group_size, 1) * group_size
+    # Outrank gating matches, which are queued continuously. A weak member wastes machine time until the round ends.
     priority = min(config.gate.stage.priority + 1, MOST_URGENT)
-    note = "who goes on from whom"
-    return StartPlan(row.plan(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
+    note = "decides which population member is replaced by a copy of the strongest"
+    return StartPlan(population.plan(number), parent, Format.ROUND_ROBIN, players, games, priority=priority, note=note)
 
 
 class _Rated(NamedTuple):
@@ -105,66 +115,73 @@ class _Rated(NamedTuple):
     stderr: float
 
 
-def _read(state: State, row: Population, number: int, plan: Plan) -> Round:
-    """What the matches of a round say, and what follows from it."""
+def _read(state: State, population: Population, number: int, plan: Plan) -> Round:
+    """Rate the members from the matches of a round, and decide which member to replace."""
     if plan.status is not PlanStatus.COMPLETED:
         return Round(number)
-    # Only the matches of this round: what promoted a model flatters it.
+    # Use only this round's matches, because the games that promoted a model overestimate its strength.
     table = ConfigResults("", tuple(results_of(state, plan.spec.plan).values()), {})
     rated = {one.participant: _Rated(one.elo, one.stderr) for one in rankings(table)}
     mean = sum(one.elo for one in rated.values()) / len(rated)
-    members = [one for one in members_of(state, row) if one.status not in GONE]
-    known = [(one, player) for one in members if (player := _player(state, one, rated))]
-    # Of several with one champion, who made it comes first: its settings are those that did.
-    known.sort(key=lambda one: not _made(state, one[0], model_of(one[1])))
-    elo = {one.branch: (round(rated[player].elo - mean), round(rated[player].stderr)) for one, player in known}
-    failed = _failed(state, row)
-    found = replacement(rated, always=bool(failed))
-    # Matches that nobody played may leave two halves that cannot be compared.
-    if found is None or any(not one.player for one in plan.forfeits):
+    members = [one for one in members_of(state, population) if one.status not in GONE]
+    member_players = [(one, player) for one in members if (player := _player(state, one, rated))]
+    # If members share a champion, prefer the member that trained it, because its settings produced that model.
+    member_players.sort(key=lambda one: not _made(state, one[0], model_of(one[1])))
+    elo = {one.branch: (round(rated[player].elo - mean), round(rated[player].stderr)) for one, player in member_players}
+    failed = _failed(state, population)
+    selection = replacement(rated, always=bool(failed))
+    # Unplayed matches may split the members into two groups that cannot be compared.
+    if selection is None or any(not one.player for one in plan.forfeits):
         return Round(number, elo)
-    weak = failed or [one for one, player in known if player == found.weakest]
-    return _round(state, row, number, elo, weak, [one for one, player in known if player == found.strongest])
+    weak = failed or [one for one, player in member_players if player == selection.weakest]
+    return _round(
+        state, population, number, elo, weak, [one for one, player in member_players if player == selection.strongest]
+    )
 
 
 def _made(state: State, member: Branch, champion: str) -> bool:
-    """Whether a champion is of this member, and not one that it went on from."""
+    """Return whether a member trained this champion itself instead of inheriting it."""
     return state.models[champion].config == member.branch
 
 
 def _round(
     state: State,
-    row: Population,
+    population: Population,
     number: int,
     elo: dict[str, tuple[int, int]],
     weak: list[Branch],
     strong: list[Branch],
 ) -> Round:
-    """A round after which one of the weak goes on from the first of the strong that runs, if there are both."""
-    weak = [one for one in weak if one.status in (BranchStatus.RUNNING, BranchStatus.FAILED)]
-    strong = [one for one in strong if one.status is BranchStatus.RUNNING]
+    """Build a round's result, in which a weak member is replaced by a copy of the first running strong member.
+
+    No member is replaced in the final round, or if either list has no eligible member.
+    """
+    weak = [member for member in weak if member.status in (BranchStatus.RUNNING, BranchStatus.FAILED)]
+    strong = [member for member in strong if member.status is BranchStatus.RUNNING]
     if not weak or not strong or number == ROUNDS:
         return Round(number, elo)
-    # Who has learnt the longest without a better champion goes on from another one.
-    weakest, strongest = min(weak, key=lambda one: max(one.since, one.seq)), strong[0]
-    changes = _varied(state, row, strongest, Random(f"{row.spec.seed} {number}"))
+    # Replace the weak member that has trained for the longest time since it was started or last replaced.
+    weakest, strongest = min(weak, key=lambda member: max(member.since, member.seq)), strong[0]
+    changes = _varied(state, population, strongest, Random(f"{population.spec.seed} {number}"))
     return Round(number, elo, weakest.branch, strongest.branch, changes)
 
 
 def _player(state: State, member: Branch, rated: Mapping[str, object]) -> str:
-    """As whom a member took part in a round: its last champion that did. It may have a new one since."""
-    own = (one for one in queries.champions(state, member.branch) if state.models[one].seq > member.since)
+    """Return the player that represented a member in a round. The member may have promoted a newer champion since."""
+    own_champions = (
+        digest for digest in queries.champions(state, member.branch) if state.models[digest].seq > member.since
+    )
     players = {model_of(player): player for player in rated}
-    return next((players[one] for one in (*own, member.model) if one in players), "")
+    return next((players[digest] for digest in (*own_champions, member.model) if digest in players), "")
 
 
-def _varied(state: State, row: Population, strongest: Branch, rng: Random) -> dict[str, str]:
-    """The changes of a branch with those that vary a step from where they are."""
-    parent = row.spec.parent
+def _varied(state: State, population: Population, strongest: Branch, rng: Random) -> dict[str, str]:
+    """Return the strongest member's overrides, with each varied setting mutated by one step."""
+    parent = population.spec.parent
     config = state.settings[f"config/{parent}"].value
     for _ in range(DRAWS):
         changes = dict(strongest.spec.changes)
-        for path, text in row.spec.vary.items():
+        for path, text in population.spec.vary.items():
             changes[path] = _stepped(path, text, changes[path], rng)
         try:
             branch_settings.settings_of(parent, config, changes)
@@ -175,7 +192,7 @@ def _varied(state: State, row: Population, strongest: Branch, rng: Random) -> di
 
 
 def _stepped(path: str, text: str, value: str, rng: Random) -> str:
-    """Another value of a field, as JSON like the one before. A parameter is text there."""
+    """Mutate a JSON-encoded setting and preserve its JSON type. Job parameters are encoded as strings."""
     old = msgspec.json.decode(value)
     is_text = isinstance(old, str)
     new = vary(varied_setting(path, text), old if is_text else value, rng)

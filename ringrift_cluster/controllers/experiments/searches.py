@@ -1,7 +1,7 @@
-"""Searches: evaluate the candidates of a generation, then ask for the next ones, until the search is over.
+"""Runs parameter searches: evaluates one generation of candidates, then requests the next from the optimizer.
 
-Both are ordinary work items. The optimizer's item carries its question in its parameters and answers in its metrics, so
-the log has all that a search continues from.
+Evaluations and optimizer steps are both ordinary work items. An optimizer step receives its input in its parameters and
+returns its output in its metrics, so the cluster state holds everything needed to resume a search.
 """
 
 from __future__ import annotations
@@ -27,84 +27,87 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.tallies import score_of_counts
 
-#: the template that starts the optimizer; it is made with the first search
+#: The job template that runs the optimizer. It is created when the first search starts.
 TEMPLATE = "search-ask"
-#: the optimizer waits for no selfplay: everything else of its search waits for it
+#: The optimizer runs ahead of self-play, because the rest of the search waits for it.
 ASK_PRIORITY = 100
-#: a parameter of an evaluation with this text is the candidate, as weights of a heuristic: the search finds a player
+#: An evaluation parameter with this value is replaced by the candidate, encoded as heuristic weights.
 WEIGHTS = "{weights}"
-#: the share of the points: a metric of the built-in evaluation, computed for programs that count their wins
+#: The metric for the fraction of points won. The built-in evaluation reports it, and it is computed for programs that
+#: report win counts.
 SCORE = "score"
-#: characters of the reason why a search or an evaluation ended
+#: Maximum length, in characters, of the reason why a search or an evaluation ended.
 MAX_REASON = 256
 
 
 def run_searches(state: State) -> list[Command]:
-    """Advance every search by what its items have come to."""
+    """Advance every running search according to the results of its work items."""
     commands: list[Command] = []
-    for row in state.searches.values():
-        if row.status is not SearchStatus.RUNNING:
+    for search in state.searches.values():
+        if search.status is not SearchStatus.RUNNING:
             continue
-        if row.best is not None and _reached(row.spec, row.best.value):
-            commands += _end(state, row, SearchStatus.COMPLETED, f"its target {row.spec.target} is reached")
+        if search.best is not None and _reached(search.spec, search.best.value):
+            commands += _end(
+                state, search, SearchStatus.COMPLETED, f"the target value {search.spec.target} was reached"
+            )
         else:
-            commands += _evaluate(state, row) if is_open(row) else _go_on(state, row)
+            commands += _evaluate(state, search) if is_open(search) else _go_on(state, search)
     return commands
 
 
-def _end(state: State, row: Search, status: SearchStatus, reason: str) -> list[Command]:
-    """End a search. Before that the best of players becomes a file, with which it is tested."""
-    evaluation = row.spec.evaluation
-    if row.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
-        return [_ended(row, status, reason)]
-    name = file_item(row.spec.search)
+def _end(state: State, search: Search, status: SearchStatus, reason: str) -> list[Command]:
+    """End a search. A search for heuristic weights first writes its best candidate to a file for testing."""
+    evaluation = search.spec.evaluation
+    if search.best is None or evaluation is None or not _evaluates_player(evaluation) or status is SearchStatus.FAILED:
+        return [_ended(search, status, reason)]
+    name = file_item(search.spec.search)
     item = state.work.get(name)
     if item is None:
-        text = heuristic_weights.encode(named(row.spec, row.best.candidate))
+        text = heuristic_weights.encode(named(search.spec, search.best.candidate))
         params = {heuristic_weights.FILE: text}
         return [AddWork(name, "search", evaluation.config, ASK_PRIORITY, TEMPLATE, params)]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_ended(row, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
-    return [_ended(row, status, reason)]
+        return [_ended(search, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+    return [_ended(search, status, reason)]
 
 
 def file_item(search: str) -> str:
-    """The item that writes the best weights of a heuristic."""
+    """Return the name of the work item that writes a search's best heuristic weights to a file."""
     return f"search/{search}/{heuristic_weights.FILE}"
 
 
-def _ended(row: Search, status: SearchStatus, reason: str) -> EndSearch:
-    return EndSearch(row.spec.search, status, reason[:MAX_REASON])
+def _ended(search: Search, status: SearchStatus, reason: str) -> EndSearch:
+    return EndSearch(search.spec.search, status, reason[:MAX_REASON])
 
 
-def is_open(row: Search) -> bool:
-    """Whether the present generation still needs values."""
-    return sum(map(bool, row.values)) < len(row.values) - row.spec.spare
+def is_open(search: Search) -> bool:
+    """Return whether the current generation still needs evaluation results."""
+    return sum(map(bool, search.values)) < len(search.values) - search.spec.spare
 
 
-def _evaluate(state: State, row: Search) -> list[Command]:
-    search = row.spec
+def _evaluate(state: State, progress: Search) -> list[Command]:
+    search = progress.spec
     if search.evaluation is None:
         return []
     commands: list[Command] = []
-    for number, value in enumerate(row.values):
+    for number, value in enumerate(progress.values):
         if value:
             continue
-        name = evaluation_name(search.search, row.generation, number)
+        name = evaluation_name(search.search, progress.generation, number)
         item = state.work.get(name)
         if item is None:
-            params = params_of(search.evaluation, named(search, row.candidates[number]))
+            params = params_of(search.evaluation, named(search, progress.candidates[number]))
             commands.append(complete(state, replace(search.evaluation, work=name, params=params)))
         elif item.status not in OPEN_WORK:
             value, failure = value_of(item, search.measure)
-            commands.append(TellCandidate(search.search, row.generation, number, value, failure, source=name))
+            commands.append(TellCandidate(search.search, progress.generation, number, value, failure, source=name))
     return commands
 
 
 def params_of(evaluation: AddWork, candidate: dict[str, str]) -> dict[str, str]:
-    """The parameters of the item that evaluates a candidate."""
+    """Return the parameters of the work item that evaluates a candidate."""
     if not _evaluates_player(evaluation):
         return evaluation.params | candidate
     text = heuristic_weights.encode(candidate)
@@ -116,62 +119,71 @@ def _evaluates_player(evaluation: AddWork) -> bool:
 
 
 def value_of(item: Work, measure: str) -> tuple[str, str]:
-    """The value that an ended evaluation found, or why there is none."""
+    """Return the value that a finished evaluation measured and an error message. One of the two is empty."""
     if item.status is not WorkStatus.COMPLETED:
         return "", f"{item.work} is {item.status}: {item.reason}"[:MAX_REASON]
-    figures = {**score_of(item.counts), **item.metrics, **item.counts}
-    if measure not in figures:
-        known = ", ".join([*item.counts, *item.metrics]) or "nothing"
-        return "", f"{item.work} reports no {measure!r}; it reports {known}"[:MAX_REASON]
-    text = str(figures[measure])
+    metrics = {**score_of(item.counts), **item.metrics, **item.counts}
+    if measure not in metrics:
+        reported_names = ", ".join([*item.counts, *item.metrics]) or "nothing"
+        return "", f"{item.work} did not report the metric {measure!r}; it reported {reported_names}"[:MAX_REASON]
+    text = str(metrics[measure])
     try:
         return repr(float(numbers.value(text, percent=True))), ""
     except ValueError as error:
-        where = f"change what its program prints, or `summary` in template {item.spec.template}"
-        return "", f"{item.work} reports {measure} = {text[:40]!r}, which {error}; {where}"[:MAX_REASON]
+        remedy = f"change the program's output, or `summary` in template {item.spec.template}"
+        return "", f"{item.work} reported {measure} = {text[:40]!r}, which {error}; {remedy}"[:MAX_REASON]
 
 
 def score_of(counts: Mapping[str, int]) -> dict[str, float]:
-    """The share of the points, of a program that counts its wins."""
+    """Compute the `score` metric (the fraction of points won) from a program's win counts."""
     won, drawn, lost = score_of_counts(counts)
     games = won + drawn + lost
     return {SCORE: (won + drawn / 2) / games} if games else {}
 
 
-def _go_on(state: State, row: Search) -> list[Command]:
-    """End a search, or have its optimizer make the next generation."""
-    search = row.spec
-    if ending := verdict(row):
-        return _end(state, row, *ending)
-    name = f"search/{search.search}/{row.generation + 1}/ask"
+def _go_on(state: State, progress: Search) -> list[Command]:
+    """End a search, or run its optimizer to generate the next generation of candidates."""
+    search = progress.spec
+    if outcome := verdict(progress):
+        return _end(state, progress, *outcome)
+    name = f"search/{search.search}/{progress.generation + 1}/ask"
     item = state.work.get(name)
     if item is None:
-        question = Question(replace(search, evaluation=None), row.generation + 1, row.optimizer, row.values)
-        ask = AddWork(work=name, work_type="search", template=TEMPLATE, priority=ASK_PRIORITY, params=split(question))
-        return [ask] if state.template(TEMPLATE) else [_template(), ask]
+        optimizer_input = Question(
+            replace(search, evaluation=None), progress.generation + 1, progress.optimizer, progress.values
+        )
+        optimizer_item = AddWork(
+            work=name, work_type="search", template=TEMPLATE, priority=ASK_PRIORITY, params=split(optimizer_input)
+        )
+        return [optimizer_item] if state.template(TEMPLATE) else [_template(), optimizer_item]
     if item.status in OPEN_WORK:
         return []
     if item.status is not WorkStatus.COMPLETED:
-        return [_ended(row, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
+        return [_ended(progress, SearchStatus.FAILED, f"{name} is {item.status}: {item.reason}")]
     try:
-        answer = join(item.metrics, Candidates)
+        optimizer_output = join(item.metrics, Candidates)
     except msgspec.MsgspecError as error:
-        return [_ended(row, SearchStatus.FAILED, f"the answer of {name} is not understood: {error}")]
-    if answer.over:
-        return _end(state, row, SearchStatus.COMPLETED, "its optimizer expects no better values")
-    return [BeginGeneration(search.search, row.generation + 1, answer.candidates, answer.optimizer)]
+        return [_ended(progress, SearchStatus.FAILED, f"cannot decode the optimizer output of {name}: {error}")]
+    if optimizer_output.over:
+        return _end(state, progress, SearchStatus.COMPLETED, "the optimizer expects no further improvement")
+    return [
+        BeginGeneration(search.search, progress.generation + 1, optimizer_output.candidates, optimizer_output.optimizer)
+    ]
 
 
-def verdict(row: Search) -> tuple[SearchStatus, str] | None:
-    """Why a search is over after its present generation; None when it goes on."""
-    search, best = row.spec, row.best
-    failed = row.values.count(FAILED)
-    if 2 * failed > len(row.values):
-        return SearchStatus.FAILED, f"{failed} of {len(row.values)} evaluations failed, the last one: {row.reason}"
-    if row.generation >= search.generations:
-        return SearchStatus.COMPLETED, f"its {search.generations} generations are over"
-    if best is not None and 0 < search.patience <= row.generation - best.generation:
-        return SearchStatus.COMPLETED, f"{search.patience} generations brought no better value"
+def verdict(progress: Search) -> tuple[SearchStatus, str] | None:
+    """Return the final status and reason if a search ends after its current generation, otherwise None."""
+    search, best = progress.spec, progress.best
+    failed = progress.values.count(FAILED)
+    if 2 * failed > len(progress.values):
+        return (
+            SearchStatus.FAILED,
+            f"{failed} of {len(progress.values)} evaluations failed; last error: {progress.reason}",
+        )
+    if progress.generation >= search.generations:
+        return SearchStatus.COMPLETED, f"the generation limit of {search.generations} was reached"
+    if best is not None and 0 < search.patience <= progress.generation - best.generation:
+        return SearchStatus.COMPLETED, f"no improvement for {search.patience} generation{'s' * (search.patience != 1)}"
     return None
 
 

@@ -1,4 +1,4 @@
-"""Faults: what the leader does about jobs that hang and about nodes that are held back after failures."""
+"""Stops hung jobs, and releases nodes from quarantine if too many are quarantined."""
 
 from __future__ import annotations
 
@@ -13,24 +13,24 @@ from statemachine.schema.jobs import Actual, Desired
 from statemachine.schema.peers import Peer
 from statemachine.state import State
 
-#: jobs stopped in one pass
+#: Maximum number of jobs stopped in one pass.
 MAX_STOPPED = 64
-#: jobs looked at in one pass, about, and how long a part of the nodes has its turn
+#: Approximate number of jobs examined in one pass, and the time after which the next subset of nodes is examined.
 MAX_LOOKED = 10_000
 TURN_MS = 10_000
 
 
 def stop_hung_jobs(state: State) -> list[Command]:
-    """Stop running jobs that have made no progress for much longer than is usual for their kind.
+    """Stop running jobs that have made no progress for much longer than is usual for similar jobs.
 
-    The evidence is the reason, and they fail with the class `hung`.
+    The jobs fail with the error class `hung`, and the evidence for the hang is recorded as the reason.
     """
     commands: list[Command] = []
-    # Of very many jobs each pass looks at a part: one that hangs does so for long.
-    parts = 1 + state.index.live_total // MAX_LOOKED
-    turn = state.now_ms // TURN_MS % parts
-    for held in islice(state.index.live_jobs.values(), turn, None, parts):
-        for name in held:
+    # With very many jobs, each pass examines only a subset of the nodes. A hung job is still found in a later pass.
+    subset_count = 1 + state.index.live_total // MAX_LOOKED
+    subset = state.now_ms // TURN_MS % subset_count
+    for job_names in islice(state.index.live_jobs.values(), subset, None, subset_count):
+        for name in job_names:
             job = state.jobs[name]
             if job.actual is not Actual.RUNNING or job.desired is not Desired.RUN:
                 continue
@@ -42,10 +42,10 @@ def stop_hung_jobs(state: State) -> list[Command]:
 
 
 def release_held_nodes(state: State) -> list[Command]:
-    """End the holds of a kind of nodes (with GPUs, or without) if more than half of it is held back.
+    """Release all quarantined nodes of a hardware class (GPU or CPU-only) if more than half of it is quarantined.
 
-    Work that fails on most nodes is not the fault of the nodes, and all other work would wait for them. From feature
-    level 2 on the state machine itself holds back at most half of the nodes of a kind.
+    If work fails on most nodes, the nodes are not at fault, and quarantining them would block all other work. From
+    feature level 2, the state machine itself never quarantines more than half of a hardware class.
     """
     if state.cluster.feature_level >= quarantine.COMPARE_ALL_LEVEL:
         return []
@@ -55,7 +55,9 @@ def release_held_nodes(state: State) -> list[Command]:
             kinds[kind].append(peer)
     commands: list[Command] = []
     for peers in kinds.values():
-        held = [peer.peer for peer in peers if peer.held_until_ms]
-        if 2 * len(held) > len(peers):
-            commands += [DrainPeer(name, False, "most nodes of its sort were held back") for name in held]
+        quarantined = [peer.peer for peer in peers if peer.held_until_ms]
+        if 2 * len(quarantined) > len(peers):
+            commands += [
+                DrainPeer(name, False, "most nodes of this hardware class were quarantined") for name in quarantined
+            ]
     return commands

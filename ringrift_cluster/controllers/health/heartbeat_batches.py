@@ -1,7 +1,8 @@
-"""Batches the heartbeats of all nodes into one command a second.
+"""Batches the heartbeats of all nodes into one command per second.
 
-A voter collects what its agents and followers send. A heartbeat is acknowledged only after it was applied, because the
-sender extends its leases by it. One that waited too long for a leader is dropped, and the sender tries another voter.
+A voter collects the heartbeats of its agents and followers. A heartbeat is acknowledged only after it has been applied,
+because the sender extends its job leases on acknowledgement. A heartbeat that waits too long for a leader is dropped,
+and the sender tries another voter.
 """
 
 from __future__ import annotations
@@ -24,26 +25,26 @@ from statemachine.types import Beat
 T = TypeVar("T")
 
 
-def batches(items: Iterable[T], size_of: Callable[[T], int], most: int, most_bytes: int) -> Iterator[list[T]]:
-    """Split items into batches of up to `most` items and `most_bytes`; a larger item goes alone."""
+def batches(items: Iterable[T], size_of: Callable[[T], int], max_items: int, max_bytes: int) -> Iterator[list[T]]:
+    """Split items into batches of at most `most` items and `most_bytes` bytes. An oversized item gets its own batch."""
     batch: list[T] = []
-    room = most_bytes
+    free_bytes = max_bytes
     for item in items:
         size = size_of(item)
-        if batch and (len(batch) >= most or size > room):
+        if batch and (len(batch) >= max_items or size > free_bytes):
             yield batch
-            batch, room = [], most_bytes
+            batch, free_bytes = [], max_bytes
         batch.append(item)
-        room -= size
+        free_bytes -= size
     if batch:
         yield batch
 
 
-#: time between two proposals
+#: Minimum interval between two heartbeat proposals.
 EVERY_S = 1.0
-#: a heartbeat that could not be proposed for this long is dropped
+#: A heartbeat is dropped if it cannot be proposed within this time.
 STALE_S = 5.0
-#: heartbeats in one command, and their bytes, since those of busy nodes list many jobs
+#: Maximum number of heartbeats and bytes per command. Heartbeats of busy nodes are large because they list many jobs.
 MAX_BEATS = 1024
 MAX_BYTES = MAX_COMMAND_BYTES // 2
 
@@ -56,7 +57,7 @@ class _WaitingBeat:
 
 
 class HeartbeatCollector:
-    """The newest pending heartbeat of each node: `record` adds one and waits, `run` proposes them."""
+    """Holds the newest pending heartbeat of each node. `record` adds heartbeats, and `run` proposes them."""
 
     def __init__(
         self, replica: Replica, *, every_s: float = EVERY_S, monotonic_s: Callable[[], float] = time.monotonic
@@ -68,87 +69,94 @@ class HeartbeatCollector:
         self._wake = asyncio.Event()
 
     async def record(self, beat: Beat) -> int:
-        """Wait until the heartbeat was applied; returns the index it was applied at.
+        """Wait until the heartbeat has been applied, and return the index of its Raft log entry.
 
-        Raises ReplicaError when it could not be proposed, Refused when the state machine rejects it.
+        Raise ReplicaError if the heartbeat cannot be proposed, or Refused if the state machine rejects it.
         """
         _check(beat)
-        answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        held = self._waiting.get(beat.peer)
-        if held is None or held.beat.incarnation != beat.incarnation:
-            if held is not None:
-                _fail(held, Refused(Code.STALE_INCARNATION, f"a newer process of {beat.peer!r} reports here"))
-            self._waiting[beat.peer] = _WaitingBeat(beat, self._now(), [answer])
+        future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        pending = self._waiting.get(beat.peer)
+        if pending is None or pending.beat.incarnation != beat.incarnation:
+            if pending is not None:
+                _fail(
+                    pending,
+                    Refused(Code.STALE_INCARNATION, f"a newer process of node {beat.peer!r} has replaced this one"),
+                )
+            self._waiting[beat.peer] = _WaitingBeat(beat, self._now(), [future])
         else:
-            # Counts are cumulative, so the newer heartbeat replaces the older one; what it lacks is kept.
-            newer = Beat(
+            # Counts are cumulative, so the newer heartbeat replaces the older one. Omitted fields keep their old
+            # values.
+            merged = Beat(
                 beat.peer,
                 beat.incarnation,
-                beat.facts or held.beat.facts,
-                beat.progress or held.beat.progress,
-                beat.load or held.beat.load,
-                held.beat.programs if beat.programs is None else beat.programs,
-                held.beat.idle_gpus if beat.idle_gpus is None else beat.idle_gpus,
+                beat.facts or pending.beat.facts,
+                beat.progress or pending.beat.progress,
+                beat.load or pending.beat.load,
+                pending.beat.programs if beat.programs is None else beat.programs,
+                pending.beat.idle_gpus if beat.idle_gpus is None else beat.idle_gpus,
             )
-            held.beat = newer
-            held.answers.append(answer)
+            pending.beat = merged
+            pending.answers.append(future)
         self._wake.set()
-        return await answer
+        return await future
 
     async def run(self) -> None:
-        """Propose what is pending, at most once a period, for ever."""
+        """Propose the pending heartbeats at most once per interval, until cancelled."""
         while True:
             await self._wake.wait()
-            began = self._now()
+            start_s = self._now()
             await self._flush()
-            await asyncio.sleep(max(self._every_s - (self._now() - began), 0.0))
+            await asyncio.sleep(max(self._every_s - (self._now() - start_s), 0.0))
 
     async def _flush(self) -> None:
         self._wake.clear()
         waiting, self._waiting = self._waiting, {}
         fresh: list[_WaitingBeat] = []
-        for held in waiting.values():
-            if self._now() - held.since_s > STALE_S:
-                _fail(held, NoLeader(f"no leader took the heartbeat of {held.beat.peer!r} within {STALE_S:g} s"))
+        for pending in waiting.values():
+            if self._now() - pending.since_s > STALE_S:
+                _fail(
+                    pending, NoLeader(f"no leader accepted the heartbeat of {pending.beat.peer!r} within {STALE_S:g} s")
+                )
             else:
-                fresh.append(held)
-        for batch in batches(fresh, lambda held: len(msgspec.msgpack.encode(held.beat)), MAX_BEATS, MAX_BYTES):
+                fresh.append(pending)
+        for batch in batches(fresh, lambda pending: len(msgspec.msgpack.encode(pending.beat)), MAX_BEATS, MAX_BYTES):
             await self._propose(batch)
 
     async def _propose(self, batch: list[_WaitingBeat]) -> None:
-        command = encode_command(RecordHeartbeats(tuple(held.beat for held in batch)))
+        command = encode_command(RecordHeartbeats(tuple(pending.beat for pending in batch)))
         try:
             proposed = await self._replica.propose([command], timeout_s=STALE_S)
         except ReplicaError as error:
-            for held in batch:
-                _fail(held, error)
+            for pending in batch:
+                _fail(pending, error)
             return
         result = proposed.results[0]
-        refused: dict[str, str] = result.value if isinstance(result, Done) else {}
-        for held in batch:
-            code = refused.get(held.beat.peer)
+        rejections: dict[str, str] = result.value if isinstance(result, Done) else {}
+        for pending in batch:
+            code = rejections.get(pending.beat.peer)
             if not isinstance(result, Done):
-                _fail(held, Refused(Code(result.code), result.detail))
+                _fail(pending, Refused(Code(result.code), result.detail))
             elif code is not None:
-                _fail(held, Refused(Code(code), f"the heartbeat of {held.beat.peer!r} was not taken: join again"))
+                message = f"the heartbeat of {pending.beat.peer!r} was rejected; the node must join the cluster again"
+                _fail(pending, Refused(Code(code), message))
             else:
-                for answer in held.answers:
-                    if not answer.done():
-                        answer.set_result(proposed.index)
+                for future in pending.answers:
+                    if not future.done():
+                        future.set_result(proposed.index)
 
 
 def _check(beat: Beat) -> None:
-    """Refuse a heartbeat that cannot be encoded and decoded again. Raises Refused.
+    """Raise Refused if a heartbeat does not survive encoding and decoding.
 
-    Those of this node's own agents were not checked by the API, and a bad one would spoil the whole command.
+    Heartbeats from this node's own agents bypass API validation, and one invalid heartbeat would fail the whole batch.
     """
     try:
         decode_command(encode_command(RecordHeartbeats((beat,))))
     except (*UNDECODABLE, OverflowError, UnicodeEncodeError) as error:
-        raise Refused(Code.INVALID, f"the heartbeat of {beat.peer!r} cannot enter the log: {error}") from None
+        raise Refused(Code.INVALID, f"cannot encode the heartbeat of {beat.peer!r} for the Raft log: {error}") from None
 
 
-def _fail(held: _WaitingBeat, error: Exception) -> None:
-    for answer in held.answers:
-        if not answer.done():
-            answer.set_exception(error)
+def _fail(pending: _WaitingBeat, error: Exception) -> None:
+    for future in pending.answers:
+        if not future.done():
+            future.set_exception(error)

@@ -1,8 +1,8 @@
-"""Suspect probes: before a suspect node is declared dead, test whether it answers the leader or another node.
+"""Selects the suspect nodes to probe before they are declared dead.
 
-The state machine turns a silent node from alive to suspect to dead. A node that answers a probe is vouched for and is
-not declared dead, although its heartbeats do not arrive; its leases are not extended by that. If the leader cannot
-reach it, a few other nodes try, different ones each time, so that one broken connection kills no node.
+The state machine moves a node that sends no heartbeats from alive to suspect to dead. A node that responds to a probe
+is not declared dead, but its job leases are not extended either. If the leader cannot reach a node, a few other nodes,
+chosen differently each time, also probe it, so that one broken connection does not get a node declared dead.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from heapq import nsmallest
 from statemachine.schema.peers import SSH, PeerStatus
 from statemachine.state import State
 
-#: suspects probed in one round, and nodes that probe one that does not answer the leader
+#: Maximum number of suspects probed per round, and number of other nodes that probe a suspect for the leader.
 PROBES = 64
 HELPERS = 3
 
@@ -24,33 +24,36 @@ class Suspect:
     peer: str
     incarnation: int
     address: str
-    #: (peer, address) of the nodes that probe it if it does not answer the leader
+    #: The (name, address) of each node that probes the suspect if the leader cannot reach it.
     helpers: tuple[tuple[str, str], ...]
 
 
 def suspects(state: State, leader: str) -> list[Suspect]:
-    """Nodes that have been suspect for half of the time after which they are dead, with an address to probe.
+    """Return the suspect nodes that are due for a probe and have an address.
 
-    SSH hosts are left out: at their address answers the node that manages them.
+    A probe is due once `suspect_after_ms` or half of `dead_after_ms`, whichever is shorter, has passed since the node's
+    last heartbeat or successful probe. SSH hosts are excluded, because their address is that of the node that manages
+    them.
     """
-    half = state.timing.dead_after_ms // 2
-    late = [
-        p
-        for p in state.peers.values()
-        if p.status is PeerStatus.SUSPECT
-        and p.address
-        and p.role != SSH
-        and state.now_ms - max(p.heard_at_ms, p.vouched_at_ms) >= min(half, state.timing.suspect_after_ms)
+    half_timeout_ms = state.timing.dead_after_ms // 2
+    overdue = [
+        peer
+        for peer in state.peers.values()
+        if peer.status is PeerStatus.SUSPECT
+        and peer.address
+        and peer.role != SSH
+        and state.now_ms - max(peer.heard_at_ms, peer.vouched_at_ms)
+        >= min(half_timeout_ms, state.timing.suspect_after_ms)
     ][:PROBES]
-    if not late:
+    if not overdue:
         return []
-    alive = [p for p in state.peers.values() if p.status is PeerStatus.ALIVE and p.role != SSH]
-    able = [(p.peer, p.address) for p in alive if p.address and p.peer != leader]
+    alive = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and peer.role != SSH]
+    probers = [(peer.peer, peer.address) for peer in alive if peer.address and peer.peer != leader]
 
     def helpers(suspect: str) -> tuple[tuple[str, str], ...]:
-        def rank(one: tuple[str, str]) -> bytes:
-            return blake2b(f"{suspect} {one[0]} {state.now_ms}".encode(), digest_size=8).digest()
+        def rank(prober: tuple[str, str]) -> bytes:
+            return blake2b(f"{suspect} {prober[0]} {state.now_ms}".encode(), digest_size=8).digest()
 
-        return tuple(nsmallest(HELPERS, able, key=rank))
+        return tuple(nsmallest(HELPERS, probers, key=rank))
 
-    return [Suspect(p.peer, p.incarnation, p.address, helpers(p.peer)) for p in late]
+    return [Suspect(peer.peer, peer.incarnation, peer.address, helpers(peer.peer)) for peer in overdue]

@@ -1,8 +1,8 @@
-"""Promotion: test each candidate against the champion and promote it when the result is clear.
+"""Plays each candidate model against the champion in a gating match, and promotes the candidate if it passes.
 
-The test is sequential (SPRT on groups of games) with a minimum of games. One that is undecided at its maximum makes way
-for candidates that were never tested and goes on afterwards, with all it has played: so its error rates stay those of
-the sequential test. One whose evaluations fail says nothing about its candidate and is repeated later.
+A gating match is an SPRT on groups of games, with a minimum number of games. A match that is undecided at its maximum
+yields to candidates that have not been evaluated yet. It later resumes with all of its games, which preserves the SPRT
+error rates. A match whose evaluation jobs fail is no evidence about the candidate and is retried later.
 """
 
 from __future__ import annotations
@@ -26,64 +26,67 @@ from statemachine.state import State
 from statemachine.tallies import games_of
 from statemachine.types import Evidence
 
-#: a candidate is tested again so long after its test failed; the wait doubles with each failure
+#: Delay before a failed gating match is retried. The delay doubles with each failure.
 RETEST_AFTER_MS = 600_000
-#: after so many failures it waits until the settings of its test change, or somebody starts one
+#: After this many failed gating matches, a candidate is retried only if its evaluation settings change or a user starts
+#: a match.
 MAX_TESTS = 5
 
 
 def run_gauntlets(state: State) -> list[Command]:
-    """Start a test for the next candidate of each config, queue its evaluations, conclude it, promote."""
+    """Start, advance and conclude the gating matches of each config, and promote the candidates that pass."""
     commands: list[Command] = []
     for key, config in state.configs().items():
-        watch = _watch(state, key)
-        tests = [test for test in open_tests(state, key, GauntletStatus.RUNNING) if test.spec.gauntlet != watch]
+        regression_check = _watch(state, key)
+        tests = [
+            test for test in open_tests(state, key, GauntletStatus.RUNNING) if test.spec.gauntlet != regression_check
+        ]
         for test in tests:
             commands += _continue_test(state, config, test)
         if not tests and config.enabled:
             commands += _start_test(state, key, config)
-    for row, test in left_over(state, state.gauntlets):
-        # Others were added by people.
-        if row.work.startswith(f"{test.spec.gauntlet}-"):
-            commands.append(CancelWork(row.work, f"{OVER}: {test.status}"))
+    for item, test in left_over(state, state.gauntlets):
+        # Do not cancel work items that users added to the gating match.
+        if item.work.startswith(f"{test.spec.gauntlet}-"):
+            commands.append(CancelWork(item.work, f"{OVER}: {test.status}"))
     return commands
 
 
 def open_tests(state: State, key: str, status: GauntletStatus) -> list[Gauntlet]:
-    """The tests of a config that run, or those that found no verdict, in the order of their starts."""
+    """Return a config's gating matches with the given status (running or inconclusive), in start order."""
     tests = (state.gauntlets[name] for name in state.index.open_tests.get(key, ()))
     return [test for test in tests if test.status is status]
 
 
 def _watch(state: State, key: str) -> str:
-    """The name of the test that watches the champion; it has a policy of its own."""
+    """Return the name of the champion's regression check, which the `watch` controller manages."""
     champion = state.models.get(queries.champion(state, key))
     watch = watch_of(state, champion) if champion else None
     return watch[0] if watch else ""
 
 
 def untested_candidates(state: State, key: str) -> list[str]:
-    """Candidates of a config that were never tested, oldest first."""
+    """Return a config's candidate models that have not had a gating match yet, oldest first."""
     waiting = [digest for digest in queries.candidates(state, key) if not failed_tests_of(state.models[digest])]
     if state.cluster.feature_level < 2 or not waiting:
-        return waiting  # there the test of a lost one is abandoned, which rejects it
+        return waiting  # Below level 2, a candidate whose file is lost is rejected by abandoning its match.
     undecided = _undecided(state, key)
     return [digest for digest in waiting if digest not in undecided and is_available(state, digest)]
 
 
 def _undecided(state: State, key: str) -> dict[str, Gauntlet]:
-    """The last test of each candidate that reached its maximum of games without a verdict."""
+    """Return the latest inconclusive gating match of each candidate that reached the game limit without a decision."""
     config = state.config(key)
-    floor = config.gate.floor_games if config else 0
+    min_games = config.gate.floor_games if config else 0
     return {
         test.spec.candidate: test
         for test in open_tests(state, key, GauntletStatus.INCONCLUSIVE)
-        if test.spec.floor_games >= floor and model_of(test.spec.opponent)
+        if test.spec.floor_games >= min_games and model_of(test.spec.opponent)
     }
 
 
 def _retests(state: State, key: str, config: GameConfig) -> list[str]:
-    """Candidates whose test failed and may be tried again, newest first."""
+    """Return the candidates whose failed gating match is due for a retry, newest first."""
     changed_at = changed_at_ms(state, key, config)
     due = []
     for digest in reversed(queries.candidates(state, key)):
@@ -97,31 +100,31 @@ def _retests(state: State, key: str, config: GameConfig) -> list[str]:
 
 
 def _start_test(state: State, key: str, config: GameConfig) -> list[Command]:
-    """Promote the first model of a config, else test the next candidate that passed its validation."""
-    waiting = queries.candidates(state, key)
-    fit = [digest for digest in waiting if problem_of(state, key, config, digest) == ""]
-    if not fit:
+    """Promote a config's first model, or start a gating match for the next candidate that passed the baseline check."""
+    candidates = queries.candidates(state, key)
+    validated = [digest for digest in candidates if problem_of(state, key, config, digest) == ""]
+    if not validated:
         return []
     champion = queries.champion(state, key)
     if not champion:
         evidence = Evidence(kind="initial", note="the first model of its config")
-        return [PromoteModel(config=key, model=fit[0], previous="", evidence=evidence)]
-    if untested := [digest for digest in untested_candidates(state, key) if digest in fit]:
+        return [PromoteModel(config=key, model=validated[0], previous="", evidence=evidence)]
+    if untested := [digest for digest in untested_candidates(state, key) if digest in validated]:
         return [_new_test(state, key, config, untested[0], champion)]
     undecided = _undecided(state, key) if state.cluster.feature_level >= 2 else {}
-    for digest in reversed(fit):
+    for digest in reversed(validated):
         test = undecided.get(digest)
         if test is not None and is_available(state, digest):
             if test.spec.opponent != participant(champion, config) or _is_counted_anew(state, config, test):
                 return [_new_test(state, key, config, digest, champion)]
             return [ResumeGauntlet(test.spec.gauntlet, games_of(test.tally) + config.gate.cap_games)]
-    due = [digest for digest in _retests(state, key, config) if digest in fit]
+    due = [digest for digest in _retests(state, key, config) if digest in validated]
     return [_new_test(state, key, config, due[0], champion)] if due else []
 
 
 def _new_test(state: State, key: str, config: GameConfig, candidate: str, champion: str) -> StartGauntlet:
     stem = f"gauntlet-{key}-g{state.models[candidate].generation}-{candidate[:8]}-{champion[:8]}"
-    # A test that was superseded is repeated under another name.
+    # A superseded gating match is repeated under a new name.
     names = (f"{stem}-t{number}" for number in count())
     name = next(name for name in names if name not in state.gauntlets)
     return new_test(config.gate, name, key, candidate, participant(champion, config), config.gate.cap_games)
@@ -132,29 +135,31 @@ def _continue_test(state: State, config: GameConfig, test: Gauntlet) -> list[Com
     champion = queries.champion(state, spec.config)
     against_champion = spec.opponent == participant(champion, config)
     if model_of(spec.opponent) and not against_champion and _is_outdated(state, test, champion):
-        note = "the champion or its harness changed while the test ran"
+        note = "the champion or its evaluation harness changed during the gating match"
         return [ended(test, GauntletStatus.SUPERSEDED, note)]
     if against_champion and _is_counted_anew(state, config, test):
-        note = f"template/{config.gate.stage.template}, which counts its games, changed while the test ran"
+        note = f"the evaluation template (template/{config.gate.stage.template}) changed during the gating match"
         return [ended(test, GauntletStatus.SUPERSEDED, note)]
     commands = play_on(state, config, test)
-    for end in commands:
-        if isinstance(end, ConcludeGauntlet) and end.verdict == GauntletStatus.ACCEPTED:
-            long_enough = end.evidence.games >= config.gate.floor_games
+    for command in commands:
+        if isinstance(command, ConcludeGauntlet) and command.verdict == GauntletStatus.ACCEPTED:
+            long_enough = command.evidence.games >= config.gate.floor_games
             if against_champion and long_enough:
-                return [end, PromoteModel(spec.config, spec.candidate, champion, end.evidence)]
+                return [command, PromoteModel(spec.config, spec.candidate, champion, command.evidence)]
     return commands
 
 
 def _is_counted_anew(state: State, config: GameConfig, test: Gauntlet) -> bool:
-    """Whether the template of a test's evaluations changed after it began: it may read other results from them."""
+    """Return whether the evaluation template changed after a gating match started, which may change how games are
+    scored.
+    """
     template = state.settings.get(f"template/{config.gate.stage.template}")
     return template is not None and template.at_ms > test.started_at_ms
 
 
 def _is_outdated(state: State, test: Gauntlet, champion: str) -> bool:
-    """Whether a test was against the champion, and another model became champion while it ran."""
+    """Return whether the champion or its harness has changed since a gating match started."""
     if state.cluster.feature_level < 2 or model_of(test.spec.opponent) == champion:
         return True
-    row = state.models.get(champion)
-    return row is None or row.promoted_at_ms > test.started_at_ms
+    model = state.models.get(champion)
+    return model is None or model.promoted_at_ms > test.started_at_ms

@@ -1,7 +1,7 @@
-"""Watch: a new champion plays on against the one before it, and gives its place back when it is weaker.
+"""Runs the post-promotion regression check, and rolls back a new champion that is weaker than its predecessor.
 
-The games that promoted a model flatter it, so they do not count here. Each champion is watched once, and a former
-champion never comes back by a test: so two models cannot take turns.
+The games that promoted a model overestimate its strength, so the check ignores them. Each champion is checked only
+once, and a former champion is never promoted again by a gating match, so two models cannot keep replacing each other.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from statemachine.tallies import score_of
 
 
 def watch_champions(state: State) -> list[Command]:
-    """Have each new champion play against the former one, and go back to that when it turns out to be stronger."""
+    """Play each new champion against its predecessor, and roll back if the predecessor is stronger."""
     if state.cluster.feature_level < 2:
         return []
     commands: list[Command] = []
@@ -33,38 +33,38 @@ def watch_champions(state: State) -> list[Command]:
         watch = watch_of(state, champion) if champion and config.enabled else None
         if champion is None or watch is None or champion.config != key:
             continue
-        name, before = watch
+        name, predecessor = watch
         test = state.gauntlets.get(name)
         if test is None:
-            if config.gate.watch_games and [model_of(before)] == queries.champions(state, key)[1:2]:
-                commands += _begin(state, config, champion, name, before)
+            if config.gate.watch_games and [model_of(predecessor)] == queries.champions(state, key)[1:2]:
+                commands += _begin(state, config, champion, name, predecessor)
         elif test.status is GauntletStatus.RUNNING:
-            commands += _continue(state, config, test, before)
+            commands += _continue(state, config, test, predecessor)
         elif test.status is GauntletStatus.REJECTED and champion.promoted_at_ms < test.finished_at_ms:
-            commands += _go_back(state, champion, test, model_of(before))
+            commands += _go_back(state, champion, test, model_of(predecessor))
     return commands
 
 
-def _begin(state: State, config: GameConfig, champion: Model, name: str, before: str) -> list[Command]:
-    if not is_available(state, champion.digest) or not is_available(state, model_of(before)):
+def _begin(state: State, config: GameConfig, champion: Model, name: str, predecessor: str) -> list[Command]:
+    if not is_available(state, champion.digest) or not is_available(state, model_of(predecessor)):
         return []
     gate = config.gate
-    test = new_test(gate, name, champion.config, champion.digest, before, gate.watch_games)
-    # It is weaker, against: it is as strong.
+    test = new_test(gate, name, champion.config, champion.digest, predecessor, gate.watch_games)
+    # H0: the new champion is weaker. H1: it is as strong as its predecessor.
     return [replace(test, elo0=gate.elo0 - gate.elo1, elo1=0)]
 
 
-def _continue(state: State, config: GameConfig, test: Gauntlet, before: str) -> list[Command]:
-    if before != participant(model_of(before), config):
-        return [ended(test, GauntletStatus.SUPERSEDED, "the harness changed while the test ran")]
+def _continue(state: State, config: GameConfig, test: Gauntlet, predecessor: str) -> list[Command]:
+    if predecessor != participant(model_of(predecessor), config):
+        return [ended(test, GauntletStatus.SUPERSEDED, "the evaluation harness changed during the regression check")]
     return play_on(state, config, test, urgent=False)
 
 
-def _go_back(state: State, champion: Model, test: Gauntlet, before: str) -> list[Command]:
-    row = state.models[before]
-    if row.status is not ModelStatus.FORMER or before not in state.artifacts:
+def _go_back(state: State, champion: Model, test: Gauntlet, predecessor: str) -> list[Command]:
+    previous_model = state.models[predecessor]
+    if previous_model.status is not ModelStatus.FORMER or predecessor not in state.artifacts:
         return []
     won, drawn, lost = score_of(test.tally)
     result = f"{won + drawn / 2:g} points in {won + drawn + lost} games"
-    reason = f"it took {result} against the champion before it: {test.spec.gauntlet}"
-    return [RollbackModel(champion.config, before, champion.digest, reason)]
+    reason = f"the model scored {result} against the previous champion in {test.spec.gauntlet}"
+    return [RollbackModel(champion.config, predecessor, champion.digest, reason)]

@@ -1,15 +1,18 @@
-"""Training: train a new model when enough new games are there.
+"""Queues a training job when enough new games have been played.
 
-It starts from the newest model that is not weaker than the champion. So gains that are too small to promote a model add
-up, and a step back is not built on. The steps of a config, such as an export, are queued with the training, each as an
-item that takes what the one before makes.
+Training starts from the newest model that is not weaker than the champion. Gains that are too small for a promotion
+therefore accumulate, while regressions are discarded. A config's preprocessing stages, such as an export, are queued
+with the training job, and each stage consumes the output of the previous one.
 
-How much is learnt from which games follows rules that AlphaZero and KataGo published:
+The training schedule follows the published methods of AlphaZero and KataGo:
 
-    window          KataGo's shifted power law: the window grows with the games played, ever more slowly
-    steps           KataGo's token bucket: new games fill it, a training empties it, what overflows is not caught up on
-    learning rate   a schedule over all games played, as AlphaZero's (`params_by_games`); the program itself warms up in
-                    each training
+- Training window: KataGo's shifted power law, which grows sublinearly with the number of games played.
+
+- Optimizer steps: KataGo's token bucket. New games fill the bucket, a training job empties it, and any overflow is
+  discarded.
+
+- Learning rate: a schedule over the total number of games (`params_by_games`), as in AlphaZero. The training program
+  performs its own warm-up in each job.
 """
 
 from __future__ import annotations
@@ -43,23 +46,23 @@ from statemachine.types import Input
 from statemachine.work import availability
 from statemachine.work.window import games_inputs, learnt_from, window
 
-#: the most files that a command lists as inputs; `AddWork` allows 1,024 inputs
+#: Maximum number of game files that a command lists as inputs. `AddWork` allows 1,024 inputs.
 MAX_FILES = 1_000
-#: the bucket holds the steps for so many times `games_between`, so that no huge training follows a late one
+#: Capacity of the token bucket, in multiples of `games_between`. It limits the size of a training job after a delay.
 BUCKET = 4
 
 
 def queue_training(state: State) -> list[Command]:
-    """Queue one training at a time for each config, and none while too many candidates wait for their test."""
+    """Queue one training job at a time per config, unless too many candidate models are waiting for a gating match."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         totals = learnt_from(state, key)
         if not config.enabled or totals is None:
             continue
-        waiting = state.work.get(state.index.unique.get(f"training/{key}", ""))
-        if waiting is not None:
-            if waiting.work.startswith(f"training-{key}-"):
-                commands += _give_up(state, waiting)
+        current_item = state.work.get(state.index.unique.get(f"training/{key}", ""))
+        if current_item is not None:
+            if current_item.work.startswith(f"training-{key}-"):
+                commands += _give_up(state, current_item)
             continue
         if totals.new_games < config.training.games_between:
             continue
@@ -69,34 +72,36 @@ def queue_training(state: State) -> list[Command]:
 
 
 def _train(state: State, key: str, config: GameConfig, totals: Totals) -> list[Command]:
-    """The steps of a config and the training after them; nothing when its files or its parent cannot be had."""
-    rules = config.training
+    """Build a training work item and its preprocessing items. Return no items if the games or parent model are
+    unavailable.
+    """
+    settings = config.training
     name = _next_training(state, f"training-{key}-g{totals.generations + 1}")
-    # Games may be there before the first model, as in a branch that makes other nets: training waits for it.
+    # Games can exist before the first model, such as in a branch with a new architecture. Training waits for the model.
     if name is None or not (parent := _parent(state, key, config)):
         return []
     commands: list[AddWork] = []
-    before = ""
+    previous_step = ""
     for step in config.steps:
-        commands.append(work_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=before))
-        before = f"{name}-{step.name}"
+        commands.append(work_item(f"{name}-{step.name}", step.name, key, step.stage, data_of=previous_step))
+        previous_step = f"{name}-{step.name}"
     training = work_item(
         name,
         "training",
         key,
-        rules.stage,
-        params={"games_seen": str(totals.games), **schedule(rules, totals)},
+        settings.stage,
+        params={"games_seen": str(totals.games), **schedule(settings, totals)},
         inputs=(Input(name="init", digest=parent),),
         unique=f"training/{key}",
-        data_of=before,
+        data_of=previous_step,
     )
     first, *later = (*commands, training)
-    reader = _with_window(state, first, window_games(rules, totals.games_behind))
+    reader = _with_window(state, first, window_games(settings, totals.games_behind))
     return [reader, *later] if reader is not None else []
 
 
 def _with_window(state: State, item: AddWork, games: int) -> AddWork | None:
-    """Return the item with the training window as its inputs, or None if no node can deliver any games."""
+    """Return the work item with the training window as its inputs, or None if no node can serve any game files."""
     files = window(state, item.config, games, there=True)
     if not files:
         return None
@@ -107,7 +112,10 @@ def _with_window(state: State, item: AddWork, games: int) -> AddWork | None:
 
 
 def _next_training(state: State, stem: str) -> str | None:
-    """Return the name of the next training. The pause after a failure ends when one of its files has been removed."""
+    """Return the name of the next training item, or None if it must wait.
+
+    The delay after a failure is skipped if one of the failed item's input files has been removed.
+    """
     earlier, (name,) = numbered(state, stem)
     if earlier and earlier[-1].status not in OPEN_WORK:
         files = (digest for item in training_chain(state, earlier[-1]) for digest in item.reads)
@@ -117,46 +125,49 @@ def _next_training(state: State, stem: str) -> str | None:
 
 
 def _give_up(state: State, training: Work) -> list[Command]:
-    """Cancel a training, and the steps before it, when one of them can never run."""
+    """Cancel a training item and its preprocessing items if any of them can never run."""
     chain = [training, *waited_for(state, training)]
-    reasons = (STRANDED if stranded(state, row) else failed_before(state, row) for row in chain)
+    reasons = (STRANDED if stranded(state, item) else failed_before(state, item) for item in chain)
     reason = next(filter(None, reasons), "")
-    waiting = [row.work for row in chain if reason and row.status is WorkStatus.PENDING]
+    waiting = [item.work for item in chain if reason and item.status is WorkStatus.PENDING]
     return [CancelWork(work=name, reason=reason[:256]) for name in waiting]
 
 
 def _parent(state: State, key: str, config: GameConfig) -> str:
-    """The newest model that took half of the points from the champion or has not met it, or the champion itself.
+    """Return the model to continue training from: the newest available model that is not weaker than the champion.
 
-    Where a node has none of these, the newest of all; an empty text if no model can be had.
+    This may be the champion itself, or a model that scored at least 50 % against it or has not played it. If no such
+    model is available, return the newest available model, or "" if there is none.
     """
     champion = queries.champion(state, key)
     branch = state.branches.get(key)
     since = branch.since if branch is not None else 0
-    there = [digest for digest in queries.models_there(state, key) if state.models[digest].seq > since]
+    available = [digest for digest in queries.models_there(state, key) if state.models[digest].seq > since]
     if champion and state.models[champion].config != key and not availability.unserved(state, champion):
-        there.append(champion)  # a branch has that of its parent at first
-    fit = (one for one in there if one == champion or not _is_weaker(state, key, config, one, champion))
-    return next(fit, there[0] if there else "")
+        available.append(champion)  # A new branch starts with its parent's champion.
+    eligible = (
+        model for model in available if model == champion or not _is_weaker(state, key, config, model, champion)
+    )
+    return next(eligible, available[0] if available else "")
 
 
 def _is_weaker(state: State, key: str, config: GameConfig, digest: str, champion: str) -> bool:
-    row = state.models[digest]
-    if row.status is ModelStatus.FORMER and row.seq > state.models[champion].seq:
-        return True  # it was rolled back
-    if row.evidence is not None and row.evidence.kind == "validation":
+    model = state.models[digest]
+    if model.status is ModelStatus.FORMER and model.seq > state.models[champion].seq:
+        return True  # The model was rolled back.
+    if model.evidence is not None and model.evidence.kind == "validation":
         return True
-    won, games = record(state, key, participant(digest, config), participant(champion, config))
+    half_points, games = record(state, key, participant(digest, config), participant(champion, config))
     if games:
-        return won < games
-    # One that lost to an earlier champion and has not met this one is no better, and one that failed may be no model.
-    return row.status is ModelStatus.REJECTED or failed_validation(state, key, digest) is not None
+        return half_points < games
+    # A model that lost to an earlier champion is assumed to be weaker, and one that failed validation may be invalid.
+    return model.status is ModelStatus.REJECTED or failed_validation(state, key, digest) is not None
 
 
 def schedule(rules: Training, totals: Totals) -> dict[str, str]:
-    """The parameters of a training that depend on the games played; they take precedence over those of the stage."""
-    found = {}
+    """Return the training parameters that depend on the number of games played and override the stage's values."""
+    params = {}
     if rules.steps_per_thousand_games:
-        new = min(totals.new_games, BUCKET * rules.games_between)
-        found["steps"] = str(max(1, new * rules.steps_per_thousand_games // 1_000))
-    return found | params_at(rules.params_by_games, totals.games_behind)
+        new_games = min(totals.new_games, BUCKET * rules.games_between)
+        params["steps"] = str(max(1, new_games * rules.steps_per_thousand_games // 1_000))
+    return params | params_at(rules.params_by_games, totals.games_behind)

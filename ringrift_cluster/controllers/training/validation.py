@@ -1,14 +1,15 @@
-"""Validation: a new model plays a short match against a baseline before its test.
+"""Runs the baseline check: a short match between a new model and a baseline before the model's gating match.
 
-A file that cannot play is refused within seconds, and so is a model that loses to a baseline which the champion beats
-clearly. The match is an ordinary evaluation, so it works for any program. It counts for the ratings.
+A model file that cannot play is rejected within seconds, as is a model that loses to a baseline that the champion
+clearly beats. The match is an ordinary evaluation job, so it works with any program and counts towards the ratings.
 
-A match that fails may be the fault of the model or of the program. So the champion plays the same match next:
+A failed match may be caused by the model or by the evaluation program, so the champion then plays the same match:
 
-    the champion     the candidate
-    plays            plays once more; if that fails again, it is refused
-    fails as well    goes to its test, which is repeated for as long as nothing can be played
-    there is none    plays again after a pause, and at once when the settings have changed
+- If the champion's match succeeds, the candidate is retried once and is rejected if it fails again.
+
+- If the champion's match also fails, the candidate proceeds to its gating match, which is retried while it fails.
+
+- If there is no champion, the candidate is retried after a delay, or immediately if the settings have changed.
 """
 
 from __future__ import annotations
@@ -36,33 +37,36 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.settings.game_configs import GameConfig
 from statemachine.state import State
 
-#: games of a validation, in whole groups
+#: Number of games in a baseline check, rounded up to whole groups.
 GAMES = 40
-#: one more than one, because the first node may be at fault
+#: Allow one retry, because the first node may be at fault.
 ATTEMPTS = 2
-#: failures that may be the model's; others are the machine's, and the candidate's own test repeats them elsewhere
+#: Error classes that the model may have caused. Other errors are attributed to the node, and the gating match then
+#: retries the candidate elsewhere.
 ITS_OWN = frozenset({"user", "no_output"})
 MAX_REASON = 500
-REPLACED = "its node fell silent, and another one plays the same match"
+REPLACED = "the node became unreachable, so the match was queued again for another node"
 
 
 class Finding(NamedTuple):
-    """What the validations say of a candidate."""
+    """The outcome of a candidate model's baseline check."""
 
-    #: why it is not fit to be tested: an empty text when it is, None while that is not known
+    #: Why the candidate failed the check: "" if it passed, or None if the outcome is not known yet.
     problem: str | None
-    #: the model that plays the baseline next, so that it becomes known
+    #: The model that must play the baseline next to determine the outcome.
     player: str = ""
 
 
 def validate_models(state: State) -> list[Command]:
-    """Queue the matches that tell which candidates are fit, and refuse those that are not."""
+    """Queue the baseline checks of candidate models, and reject the candidates that fail."""
     commands: list[Command] = []
     for key, config in state.configs().items():
         candidates = queries.candidates(state, key) if config.enabled else []
-        found = {digest: _finding(state, key, config, digest) for digest in candidates}
-        commands += [RefuseModel(key, digest, one.problem) for digest, one in found.items() if one.problem]
-        players = {one.player for one in found.values()}
+        findings = {digest: _finding(state, key, config, digest) for digest in candidates}
+        commands += [
+            RefuseModel(key, digest, finding.problem) for digest, finding in findings.items() if finding.problem
+        ]
+        players = {finding.player for finding in findings.values()}
         for digest in filter(None, (*candidates, queries.champion(state, key) if candidates else "")):
             rows, name = validations(state, key, digest)
             commands += [CancelWork(row.work, STRANDED) for row in rows if stranded(state, row)]
@@ -75,12 +79,12 @@ def validate_models(state: State) -> list[Command]:
 
 
 def problem_of(state: State, key: str, config: GameConfig, digest: str) -> str | None:
-    """Why a candidate is not fit to be tested: an empty text when it is, None while that is not known."""
+    """Return why a candidate failed the baseline check, "" if it passed, or None if the outcome is not known yet."""
     return _finding(state, key, config, digest).problem
 
 
 def may_be_first(state: State, key: str, digest: str) -> bool:
-    """Whether a candidate of a config without a champion is likely to become it."""
+    """Return whether a candidate is likely to become the first champion of its config."""
     return state.cluster.feature_level < 2 or (
         is_available(state, digest) and failed_validation(state, key, digest) is None
     )
@@ -91,26 +95,31 @@ def _finding(state: State, key: str, config: GameConfig, digest: str) -> Finding
         return Finding("")
     champion = queries.champion(state, key)
     if not champion and state.models[digest].work:
-        return Finding("")  # the untrained model that the config's own program has just made
+        return Finding("")  # This is the untrained model that the config's `initial` stage has just created.
     baseline = config.gate.baselines[0]
-    won, games = record(state, key, participant(digest, config), baseline)
+    half_points, games = record(state, key, participant(digest, config), baseline)
     if games:
-        best, of = record(state, key, participant(champion, config), baseline) if champion else (0, 0)
-        # Until something is learnt, random play is as good as any.
-        if won < games and 2 * best >= 3 * of > 0:
-            text = f"it took {won / 2:g} points in {games} games against {baseline}, the champion {best / 2:g} in {of}"
+        champion_half_points, champion_games = (
+            record(state, key, participant(champion, config), baseline) if champion else (0, 0)
+        )
+        # Reject only if the champion clearly beats the baseline, because early models are no better than random play.
+        if half_points < games and 2 * champion_half_points >= 3 * champion_games > 0:
+            text = (
+                f"the model scored {half_points / 2:g}/{games} against {baseline}; "
+                f"the champion scored {champion_half_points / 2:g}/{champion_games}"
+            )
             return Finding(text)
         return Finding("")
-    rows, _ = validations(state, key, digest)
-    if not rows:
+    items, _ = validations(state, key, digest)
+    if not items:
         return Finding(None, digest)
-    last = rows[-1]
+    last = items[-1]
     if last.status in OPEN_WORK:
         return Finding(None, digest if is_silent(state, last) else "")
     if last.status is not WorkStatus.FAILED or (champion and last.error_class not in ITS_OWN):
         return Finding("")
     since = changed_at_ms(state, key, config)
-    failed = [row for row in rows if row.status is WorkStatus.FAILED and row.created_at_ms >= since]
+    failed = [item for item in items if item.status is WorkStatus.FAILED and item.created_at_ms >= since]
     if not failed:
         return Finding(None, digest)
     if not champion:
@@ -119,15 +128,19 @@ def _finding(state: State, key: str, config: GameConfig, digest: str) -> Finding
 
 
 def _compared(state: State, key: str, digest: str, failed: list[Work], champion: str) -> Finding:
-    """What the champion's matches since a candidate's first failure say of it."""
-    rows = validations(state, key, champion)[0]
-    later = [row for row in rows if row.status in OPEN_WORK or row.finished_at_ms >= failed[0].finished_at_ms]
-    played = next((row for row in later if row.status is WorkStatus.COMPLETED), None)
-    if played is not None:
-        again = failed[-1].finished_at_ms > played.finished_at_ms
-        return Finding(f"it cannot play: {failed[-1].reason[:MAX_REASON]}") if again else Finding(None, digest)
-    if playing := [row for row in later if row.status in OPEN_WORK]:
-        return Finding(None, champion if is_silent(state, playing[-1]) else "")
+    """Determine whether a candidate caused its own failures, using the champion's matches since the first failure."""
+    items = validations(state, key, champion)[0]
+    later = [item for item in items if item.status in OPEN_WORK or item.finished_at_ms >= failed[0].finished_at_ms]
+    completed = next((item for item in later if item.status is WorkStatus.COMPLETED), None)
+    if completed is not None:
+        failed_again = failed[-1].finished_at_ms > completed.finished_at_ms
+        return (
+            Finding(f"the model cannot play: {failed[-1].reason[:MAX_REASON]}")
+            if failed_again
+            else Finding(None, digest)
+        )
+    if unfinished := [item for item in later if item.status in OPEN_WORK]:
+        return Finding(None, champion if is_silent(state, unfinished[-1]) else "")
     if later or not is_available(state, champion):
         return Finding("")
     return Finding(None, champion)

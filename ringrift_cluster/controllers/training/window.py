@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from statemachine.settings.game_configs import Training
 
-#: of the window's growth: KataGo's `taper-window-exponent`
+#: The growth exponent of the training window (KataGo's `taper-window-exponent`).
 WINDOW_EXPONENT = 0.65
 
 
 def window_games(rules: Training, games: int) -> int:
-    """How many of the newest games a training reads when so many were played.
+    """Return how many of the most recent games a training job reads after `games` games have been played.
 
-    With c = `window_games` it is c (1 + b ((n / c)^a - 1) / a): Wu, "Accelerating self-play learning in Go" (2019),
-    appendix C. Old games are those of weaker players, but few games say little about who wins.
+    With c = `window_games`, the size is c (1 + b ((n / c)^a - 1) / a); see Wu, "Accelerating self-play learning in Go"
+    (2019), appendix C. Older games come from weaker models, but a small window has too few game outcomes to learn from.
     """
-    first = rules.window_games
-    if games <= first:
-        return first
-    grown = ((games / first) ** WINDOW_EXPONENT - 1) / WINDOW_EXPONENT
-    return int(first * (1 + rules.window_growth_percent / 100 * grown))
+    initial_size = rules.window_games
+    if games <= initial_size:
+        return initial_size
+    growth = ((games / initial_size) ** WINDOW_EXPONENT - 1) / WINDOW_EXPONENT
+    return int(initial_size * (1 + rules.window_growth_percent / 100 * growth))
