@@ -56,15 +56,15 @@ def members_of(state: State, population: Population) -> list[Branch]:
 
 def _go_on(state: State, population: Population) -> list[Command]:
     members = members_of(state, population)
-    running = [one for one in members if one.status is BranchStatus.RUNNING]
+    running = [entry for entry in members if entry.status is BranchStatus.RUNNING]
     last_round = population.rounds[-1].number if population.rounds else 0
     # After all members have ended, a final round determines the strongest.
     due_round = ROUNDS * spent_ms(state, members) // population.spec.machine_ms if running else ROUNDS
     if running and due_round >= ROUNDS:
         reason = f"the population has used its machine-time budget of {population.spec.machine_ms / HOUR_MS:g} h"
-        return [EndBranch(one.branch, str(BranchStatus.COMPLETED), reason) for one in running]
+        return [EndBranch(entry.branch, str(BranchStatus.COMPLETED), reason) for entry in running]
     plans = (state.plans.get(population.plan(number)) for number in range(last_round + 1, due_round + 1))
-    plan = next(((number, one) for number, one in enumerate(plans, last_round + 1) if one is not None), None)
+    plan = next(((number, entry) for number, entry in enumerate(plans, last_round + 1) if entry is not None), None)
     if plan is not None:
         number, matches = plan
         is_finished = matches.status is not PlanStatus.RUNNING
@@ -73,7 +73,10 @@ def _go_on(state: State, population: Population) -> list[Command]:
         return []
     return [
         _begin(
-            state, population, due_round, running or [one for one in members if one.status is BranchStatus.COMPLETED]
+            state,
+            population,
+            due_round,
+            running or [entry for entry in members if entry.status is BranchStatus.COMPLETED],
         )
     ]
 

@@ -2,7 +2,7 @@
 
 A gating match is an SPRT on groups of games, with a minimum number of games. A match that is undecided at its maximum
 yields to candidates that have not been evaluated yet. It later resumes with all of its games, which preserves the SPRT
-error rates. A match whose evaluation jobs fail is no evidence about the candidate and is retried later.
+error rates. A match whose evaluation jobs fail does not count against the candidate and is retried later.
 """
 
 from __future__ import annotations
