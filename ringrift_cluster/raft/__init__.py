@@ -1,6 +1,6 @@
-"""Consensus of the voters: Raft by pysyncobj, with transport, log and snapshots of our own.
+"""Raft consensus among the voters, based on pysyncobj with this project's own transport, log and snapshots.
 
-`voter.Voter` is one voter without I/O: time, randomness, connections and storage are given to it.
-`event_loop.ConsensusThread` drives it in a thread of its own, and `voter_replica.RaftReplica` is the way in for
-the process.
+`voter.Voter` implements one voter and does no I/O itself: its clock, random source, connections and storage are
+injected. `event_loop.ConsensusThread` runs the voter in a dedicated thread. The rest of the process accesses the voter
+through `voter_replica.RaftReplica`.
 """

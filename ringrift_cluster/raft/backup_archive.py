@@ -38,11 +38,11 @@ class BackupFile(Struct, frozen=True, omit_defaults=True):
 
     digest: Digest
     size_bytes: int
-    #: why it belongs there, such as "champion of hex8_2p"
+    #: Why the backup includes the artifact, such as "champion of hex8_2p".
     role: str
-    #: whether the backup is incomplete without it
+    #: Whether the backup is incomplete without the artifact.
     required: bool
-    #: why it could not be included; empty if it was
+    #: Why the artifact could not be included. Empty if it was included.
     error: str = ""
 
     def __str__(self) -> str:
@@ -91,7 +91,7 @@ class ArchiveWriter:
 
 
 def read(path: Path) -> Contents:
-    """Load a backup of either format and verify all of it. Raises SnapshotDamaged and OSError."""
+    """Load and fully verify a backup of either format. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
         is_archive = source.read(len(snapshot_format.MAGIC)) != snapshot_format.MAGIC
         if not is_archive:
@@ -119,7 +119,7 @@ def extract(path: Path, manifest: BackupManifest, store: BlobStore) -> None:
             except WrongDigest as error:
                 raise _wrong_digest(file) from error
             finally:
-                writer.abandon()  # removes the partial file, unless it was committed
+                writer.abandon()  # Removes the partial file unless it was committed.
 
 
 @contextmanager
@@ -132,24 +132,28 @@ def _members(path: Path) -> Iterator[Callable[[str], IO[bytes]]]:
             def open_member(name: str) -> IO[bytes]:
                 source = tar.extractfile(regular[name]) if name in regular else None
                 if source is None:
-                    raise SnapshotDamaged(f"it lacks {name}, so it was truncated or is not a backup")
+                    raise SnapshotDamaged(f"{name} is missing from the archive, which is truncated or is not a backup")
                 return source
 
             yield open_member
     except tarfile.TarError as error:
-        raise SnapshotDamaged(f"it is neither a snapshot nor a complete uncompressed tar archive ({error})") from error
+        raise SnapshotDamaged(
+            f"the file is neither a snapshot nor a complete uncompressed tar archive ({error})"
+        ) from error
 
 
 def _decode_manifest(text: bytes) -> BackupManifest:
     try:
         fields = msgspec.json.decode(text, type=dict[str, object])
         if (version := fields.get("format")) != FORMAT:
-            raise SnapshotDamaged(f"it has archive format {version}, and this release reads {FORMAT}; upgrade it")
+            raise SnapshotDamaged(
+                f"the archive has format {version}, but this release reads format {FORMAT}; upgrade ringrift-cluster"
+            )
         if fields.keys() != set(BackupManifest.__struct_fields__):
-            raise SnapshotDamaged(f"its {MANIFEST} has the unexpected fields {', '.join(fields)}")
+            raise SnapshotDamaged(f"{MANIFEST} has an unexpected set of fields: {', '.join(fields)}")
         return msgspec.convert(fields, BackupManifest)
     except UNDECODABLE as error:
-        raise SnapshotDamaged(f"its {MANIFEST} cannot be read: {error}") from error
+        raise SnapshotDamaged(f"{MANIFEST} cannot be decoded: {error}") from error
 
 
 def _copy(source: IO[bytes], write: Callable[[bytes], object]) -> None:

@@ -1,4 +1,4 @@
-"""The files of one voter: `<data>/raft/journal.db`, `<data>/raft/snapshots/`, and a lock."""
+"""The files of one voter: `<data>/raft/journal.db`, `<data>/raft/snapshots/` and a lock file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ringrift_cluster.raft.errors import DataDirLocked
 
 @dataclass(frozen=True, slots=True)
 class DataDir:
-    """Paths below a node's data directory."""
+    """Paths within a node's data directory."""
 
     root: Path
 
@@ -36,54 +36,59 @@ class DataDir:
         return self.raft / "lock"
 
     def create(self) -> None:
-        """Make the directories, readable by their owner alone."""
-        # One after the other: with `parents`, directories above the last one would get the default mode.
+        """Create the directories, accessible only to their owner."""
+        # Create each level separately, because `parents=True` gives parent directories the default mode.
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
         for folder in (self.raft, self.snapshots):
             folder.mkdir(exist_ok=True, mode=0o700)
 
     @contextlib.contextmanager
     def shared(self) -> Iterator[None]:
-        """Keep nodes from starting here meanwhile; writes nothing. Raises DataDirLocked while one runs."""
+        """Hold a shared lock, which prevents a node from starting on this directory. Nothing is written.
+
+        Raises DataDirLocked if a node is running.
+        """
         with self._held(fcntl.LOCK_SH):
             yield
 
     @contextlib.contextmanager
     def exclusive(self) -> Iterator[None]:
-        """Keep nodes and readers out meanwhile. Raises DataDirLocked while one is here."""
+        """Hold an exclusive lock on the directory. Raises DataDirLocked if a node or a reader is using it."""
         (self.root / "lock").touch()
         with self._held(fcntl.LOCK_EX):
             yield
 
     @contextlib.contextmanager
-    def _held(self, kind: int) -> Iterator[None]:
-        with contextlib.ExitStack() as held:
+    def _held(self, lock_mode: int) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
             for path in (self.root / "lock", self.lock_file):
                 if not path.exists():
                     continue
-                lock = held.enter_context(path.open("rb"))
+                lock = stack.enter_context(path.open("rb"))
                 try:
-                    fcntl.flock(lock, kind | fcntl.LOCK_NB)
+                    fcntl.flock(lock, lock_mode | fcntl.LOCK_NB)
                 except BlockingIOError as error:
-                    raise DataDirLocked(f"a node runs on the data directory {self.root}; stop it first") from error
+                    raise DataDirLocked(
+                        f"a node is running on the data directory {self.root}; stop the node first"
+                    ) from error
             yield
 
     def lock(self) -> BinaryIO:
-        """Take the directory for this process until the returned file is closed. Raises DataDirLocked."""
+        """Lock the directory for this process until the returned file is closed. Raises DataDirLocked."""
         self.create()
-        held = self.lock_file.open("a+b")
+        lock_file = self.lock_file.open("a+b")
         try:
-            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
-            held.seek(0)
-            owner = held.read(32).decode(errors="replace").strip()
-            held.close()
+            lock_file.seek(0)
+            owner_pid = lock_file.read(32).decode(errors="replace").strip()
+            lock_file.close()
             raise DataDirLocked(
-                f"the data directory {self.root} is in use by process {owner or '?'}; "
-                "stop it, or give this node another --data-dir"
+                f"the data directory {self.root} is in use by process {owner_pid or '?'}; "
+                "stop that process, or start this node with a different --data-dir"
             ) from error
-        held.seek(0)
-        held.truncate()
-        held.write(f"{os.getpid()}\n".encode())
-        held.flush()
-        return held
+        lock_file.seek(0)
+        lock_file.truncate()
+        lock_file.write(f"{os.getpid()}\n".encode())
+        lock_file.flush()
+        return lock_file

@@ -1,4 +1,4 @@
-"""The last applied entries, kept for followers that stream the log from this voter."""
+"""A buffer of recently applied entries, for followers that stream the Raft log from this voter."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from bisect import bisect_right
 from collections.abc import Callable
 from dataclasses import dataclass
 
-#: entries that have left are deleted in runs of so many
+#: Evicted entries are deleted from the list once there are more than this many.
 _CUT = 4096
 
 
 @dataclass(frozen=True, slots=True)
 class AppliedEntry:
-    """One applied regular entry and the digest chain after it."""
+    """An applied regular entry and the value of the digest chain after it was applied."""
 
     index: int
     term: int
@@ -26,9 +26,10 @@ def _index(applied: AppliedEntry) -> int:
 
 
 class EntryBuffer:
-    """The latest applied entries, up to a number and a size. The consensus thread appends; any thread reads.
+    """The most recently applied entries, limited by count and total size.
 
-    Indexes of no-ops are missing from it, so a reader's position is the last regular index it has.
+    The consensus thread appends entries, and any thread may read them. No-op entries are not buffered, so a reader's
+    position is the index of the last regular entry that it received.
     """
 
     def __init__(self, max_entries: int, max_bytes: int, start: int = 0) -> None:
@@ -36,10 +37,10 @@ class EntryBuffer:
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._entries: list[AppliedEntry] = []
-        #: entries before this position have left
+        #: Entries before this list position have been evicted.
         self._head = 0
         self._bytes = 0
-        #: entries after this index are all here
+        #: Every regular entry after this log index is in the buffer.
         self._start = start
         self._subscribers: dict[int, Callable[[], None]] = {}
         self._tickets = 0
@@ -49,16 +50,16 @@ class EntryBuffer:
             self._entries.append(applied)
             self._bytes += len(applied.entry)
             while len(self._entries) - self._head > self._max_entries or self._bytes > self._max_bytes:
-                gone = self._entries[self._head]
+                evicted = self._entries[self._head]
                 self._head += 1
-                self._bytes -= len(gone.entry)
-                self._start = gone.index
+                self._bytes -= len(evicted.entry)
+                self._start = evicted.index
             if self._head > _CUT:
                 del self._entries[: self._head]
                 self._head = 0
 
     def restart(self, index: int) -> None:
-        """Forget everything: a snapshot took its place."""
+        """Clear the buffer because a snapshot at `index` replaced its entries."""
         with self._lock:
             self._entries.clear()
             self._head = 0
@@ -66,22 +67,22 @@ class EntryBuffer:
             self._start = index
 
     def since(self, index: int, limit: int = 1000, limit_bytes: int = 4 << 20) -> list[AppliedEntry] | None:
-        """Entries after `index`, oldest first, at most `limit`; None when some of them are gone."""
+        """Return at most `limit` entries after `index`, oldest first, or None if some of them have been evicted."""
         with self._lock:
             if index < self._start:
                 return None
             first = bisect_right(self._entries, index, lo=self._head, key=_index)
-            found: list[AppliedEntry] = []
+            entries: list[AppliedEntry] = []
             size = 0
             for applied in self._entries[first : first + limit]:
                 size += len(applied.entry)
-                if found and size > limit_bytes:
+                if entries and size > limit_bytes:
                     break
-                found.append(applied)
-            return found
+                entries.append(applied)
+            return entries
 
     def subscribe(self, wake: Callable[[], None]) -> int:
-        """Call `wake` (on the consensus thread; it must not block) after entries were applied."""
+        """Register `wake` to be called on the consensus thread after entries are applied. It must not block."""
         with self._lock:
             self._tickets += 1
             self._subscribers[self._tickets] = wake

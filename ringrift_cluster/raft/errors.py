@@ -1,53 +1,53 @@
-"""Why a voter refuses to start, or stops. Each message is a sentence for the operator."""
+"""Errors that prevent a voter from starting or make it stop. Their messages are written for the operator."""
 
 from __future__ import annotations
 
-#: what to do with a voter whose files are damaged, which only reading them shows; other voters have all of it
+#: Repair instructions for a voter that finds corrupt data in its files. The other voters have a complete copy.
 REPAIR = (
-    "if other voters run: `ringrift-node voters remove` with this voter's name, move its raft directory away, start it "
-    "again and run `ringrift-node voters add`; if it is the only voter, remove nothing: "
-    "`ringrift-node raft recover --accept-damage` goes on with what can still be read"
+    "if other voters are running, run `ringrift-node voters remove` with this voter's name, move its raft directory "
+    "elsewhere, restart it and run `ringrift-node voters add`; if this is the only voter, do not remove anything and "
+    "run `ringrift-node raft recover --accept-damage` to recover the data that is still readable"
 )
 
 
 class RaftError(Exception):
-    """Base of the errors of this package."""
+    """Base class for the errors of this package."""
 
 
 class PortTaken(RaftError):  # noqa: N818
-    """Another process listens on the raft address, or this machine does not have the address."""
+    """The Raft address is in use by another process or does not belong to this machine."""
 
 
 class DataDirLocked(RaftError):  # noqa: N818
-    """Another process uses the data directory."""
+    """Another process is using the data directory."""
 
 
 class MembersContradict(RaftError):  # noqa: N818
-    """The node id is not the one the data directory was made for."""
+    """The data directory was created for a different node ID."""
 
 
 class Removed(RaftError):  # noqa: N818
-    """This node is not a voter (any more): the cluster decided so, and this log is of no further use."""
+    """The cluster's configuration does not include this node as a voter, so its Raft log is obsolete."""
 
 
 class JournalDamaged(RaftError):  # noqa: N818
-    """The journal or a snapshot was read, and what it says cannot be trusted."""
+    """The journal or a snapshot is corrupt or inconsistent."""
 
 
 class JournalUnused(RaftError):  # noqa: N818
-    """Nothing was ever written to the journal: the first start of its node was cut short."""
+    """The journal was never written, because the node's first start was interrupted."""
 
 
 class DiskFailed(RaftError):  # noqa: N818
-    """The disk cannot do what is asked; its cause is a `DiskTrouble`, which says nothing about what the disk holds.
+    """A disk operation failed. The cause is a `DiskTrouble`, which does not imply that the stored data is corrupt.
 
-    A write or fsync that failed is never repeated on the open file: what is on disk is unknown.
+    A failed write or fsync is never retried on the open file, because the state of the file on disk is unknown.
     """
 
 
 class Diverged(RaftError):  # noqa: N818
-    """A peer asks for something that only a log other than ours can lead to."""
+    """A request from a peer or from pysyncobj is inconsistent with this voter's Raft log."""
 
 
 class DiskLost(RaftError):  # noqa: N818
-    """The cluster knows this voter by a log that is no longer here."""
+    """The cluster has a different log ID on record for this voter, so the voter's original Raft log has been lost."""

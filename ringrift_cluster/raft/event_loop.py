@@ -1,8 +1,10 @@
-"""The consensus thread: one asyncio loop that drives a `Voter`, and a helper thread that writes snapshots.
+"""The consensus thread: an asyncio event loop that drives a `Voter`, and a worker thread that writes snapshots.
 
-A turn is: run the calls of other threads, append, wait for the disk, commit, answer. Turns run when something arrived
-and every 20 ms. The thread itself waits for the disk: nothing that could be read meanwhile counts before the wait is
-over, and handing it to another thread costs more than a short one takes.
+The loop works in iterations called turns. Each turn runs the calls queued by other threads, appends entries, syncs them
+to disk, commits, and responds to callers. A turn runs whenever input arrives, and every 20 ms.
+
+The consensus thread blocks on the disk sync itself. Input received during a sync could not take effect until the sync
+finishes, and handing a short sync to another thread takes longer than the sync.
 """
 
 from __future__ import annotations
@@ -38,43 +40,43 @@ log = logging.getLogger(__name__)
 
 TICK_S = 0.02
 DISK_CHECK_S = 1.0
-#: calls of other threads that may wait
+#: Maximum number of queued calls from other threads.
 MAX_CALLS = 20_000
 
 Call = Callable[[], object]
-#: a future of a caller's loop, and what it is completed with
+#: A future on a caller's event loop, and the result to set on it.
 Answer = tuple[asyncio.Future[Any], object]
 
 
 class ConsensusThread:
-    """Owns a voter from opening its files to closing them. `run` is the thread's body."""
+    """Owns a voter from opening its files until closing them. `run` is the thread's entry point."""
 
     def __init__(self, config: VoterConfig, on_halt: Callable[[str], None] | None = None) -> None:
         self.config = config
         self._on_halt = on_halt
-        #: the sentence when the cluster decided that this node does not vote
+        #: The explanation, if the cluster has removed this node from the voters.
         self.removed: str | None = None
-        #: what is wrong with the disk, when the voter stopped since it cannot write now
+        #: The disk fault, if the voter stopped because it currently cannot write.
         self.disk_trouble: DiskTrouble | None = None
         self._calls: deque[Call] = deque()
         self._lock = threading.Lock()
         self._woken = False
         self._ended = False
         self._stopping = False
-        #: why this voter takes no commands while it leads, a sentence; empty when there is room
+        #: The low-disk message with which this voter rejects commands as leader. Empty if there is enough free space.
         self.low_disk = ""
         self._loop: asyncio.AbstractEventLoop | None = None
-        #: set once the voter serves or could not be started
+        #: Set when the voter is running or has failed to start.
         self.started = threading.Event()
         self.ended = threading.Event()
         self.start_failure: BaseException | None = None
         self._answers: defaultdict[asyncio.AbstractEventLoop, list[Answer]] = defaultdict(list)
         self._durable_waiters: list[asyncio.Future[None]] = []
 
-    # From any thread
+    # Methods that any thread may call
 
     def call(self, call: Call) -> None:
-        """Run `call` in the next turn. Raises Halted when there is none."""
+        """Run `call` in the next turn. Raises Halted if the voter has stopped."""
         with self._lock:
             if not self._ended:
                 self._calls.append(call)
@@ -89,36 +91,36 @@ class ConsensusThread:
 
     @property
     def overloaded(self) -> bool:
-        """Whether so many calls wait that another should be refused."""
+        """Whether the call queue is full, so that new calls should be rejected."""
         return len(self._calls) >= MAX_CALLS
 
     def status(self) -> ReplicaStatus:
         return aged(self.voter)
 
     def run(self) -> None:
-        """The thread's body."""
+        """Run the event loop until the voter stops. This is the thread's entry point."""
         try:
             asyncio.run(self._main())
         except OSError as error:
             if self.started.is_set():
                 raise
-            # There is no file handle left for a loop.
+            # No file descriptor was available to create the event loop.
             self.start_failure = error
             self.ended.set()
             self.started.set()
 
-    def when_halted(self, told: Callable[[str], None]) -> None:
-        """Call `told` instead when the voter stops; at once if it has stopped."""
+    def when_halted(self, callback: Callable[[str], None]) -> None:
+        """Replace the callback that runs when the voter halts. Call it immediately if the voter has already halted."""
         with self._lock:
-            self._on_halt = told
+            self._on_halt = callback
             ended = self._ended
         if ended and self.voter.halted:
-            told(self.voter.halted)
+            callback(self.voter.halted)
 
-    # On the consensus thread
+    # Methods that run on the consensus thread
 
     def answer(self, future: asyncio.Future[Any], value: object) -> None:
-        """Complete a future of a caller's loop at the end of this turn."""
+        """Set the result of a future on a caller's event loop at the end of this turn."""
         self._answers[future.get_loop()].append((future, value))
 
     async def _main(self) -> None:
@@ -141,7 +143,7 @@ class ConsensusThread:
         try:
             await self._close(orderly=failure is None)
         finally:
-            # Whatever else goes wrong while closing, whoever waits for the end or must end the process is told.
+            # Even if closing fails, wake the threads that wait for shutdown and run the halt callback.
             self.ended.set()
             if failure is not None and self._on_halt is not None:
                 self._on_halt(self.voter.halted or "")
@@ -149,10 +151,10 @@ class ConsensusThread:
     async def _open(self) -> None:
         config = self.config
         data_dir = DataDir(config.data_dir)
-        with ExitStack() as opened:
-            self._lock_file = opened.enter_context(data_dir.lock())
+        with ExitStack() as cleanup:
+            self._lock_file = cleanup.enter_context(data_dir.lock())
             self._store = SqliteStore(data_dir.journal)
-            opened.callback(self._store.close)
+            cleanup.callback(self._store.close)
             links = _Links()
             snapshots = SnapshotDir(data_dir.snapshots)
             self.voter = Voter(config, self._store, snapshots, links, clock=time.monotonic, rng=random.Random())
@@ -169,7 +171,7 @@ class ConsensusThread:
             self.voter.begin()
             await self._transport.start()
             self._transport.reach(self.voter.addresses)
-            opened.pop_all()
+            cleanup.pop_all()
         self._work = ThreadPoolExecutor(1, thread_name_prefix="raft-work")
         log.info(
             "event=voter_open voter=%s entries=%d applied=%d term=%d",
@@ -191,7 +193,7 @@ class ConsensusThread:
             self._wake.clear()
             self._turn()
             while self.voter.dirty or self.voter.behind:
-                # Sockets are read between the turns of a voter that catches up.
+                # Yield to the event loop, so that sockets are still read while the voter catches up.
                 await asyncio.sleep(0)
                 self._turn()
             if self._transport.failure is not None:
@@ -206,8 +208,8 @@ class ConsensusThread:
     def _tick(self) -> None:
         loop = asyncio.get_running_loop()
         counters = self.voter.counters
-        late = loop.time() - self._tick_due_at - (counters.fsync_s - self._fsync_s)
-        counters.stall_max_s = max(counters.stall_max_s, late)
+        delay_s = loop.time() - self._tick_due_at - (counters.fsync_s - self._fsync_s)
+        counters.stall_max_s = max(counters.stall_max_s, delay_s)
         self._fsync_s = counters.fsync_s
         self._wake.set()
         self._tick_due_at = loop.time() + TICK_S
@@ -216,17 +218,17 @@ class ConsensusThread:
     def _turn(self) -> None:
         voter = self.voter
         counters = voter.counters
-        before = voter.status
+        previous_status = voter.status
         started, waited_s = time.perf_counter(), counters.fsync_s
-        # Cleared before the queue is emptied: a call that comes in between wakes us again.
+        # Clear the flag before draining the queue, so that a call that arrives meanwhile wakes the loop again.
         self._woken = False
         for _ in range(len(self._calls)):
             self._calls.popleft()()
         waiters, self._durable_waiters = self._durable_waiters, []
-        writes = voter.dirty
+        needs_sync = voter.dirty
         committed = voter.append()
         self._flush()
-        if writes or voter.batch_waiting:
+        if needs_sync or voter.batch_waiting:
             voter.sync()
             voter.commit()
         elif not committed:
@@ -238,16 +240,16 @@ class ConsensusThread:
         counters.turns += 1
         busy_s = time.perf_counter() - started - (counters.fsync_s - waited_s)
         counters.turn_max_s = max(counters.turn_max_s, busy_s)
-        self._note(before, voter.status)
+        self._note(previous_status, voter.status)
         self._quorum_log.poll(voter.status, time.monotonic())
 
     def _flush(self) -> None:
         if not self._answers:
             return
         answers, self._answers = self._answers, defaultdict(list)
-        for loop, given in answers.items():
+        for loop, loop_answers in answers.items():
             if not loop.is_closed():
-                loop.call_soon_threadsafe(complete, given)
+                loop.call_soon_threadsafe(complete, loop_answers)
 
     def _note(self, before: ReplicaStatus, after: ReplicaStatus) -> None:
         if (before.role, before.leader_id, before.ready) != (after.role, after.leader_id, after.ready):
@@ -264,10 +266,10 @@ class ConsensusThread:
     def _start_task(self, task: BackgroundTask) -> None:
         running = asyncio.get_running_loop().run_in_executor(self._work, task.run)
 
-        def done(ran: asyncio.Future[None]) -> None:
-            if ran.cancelled():
+        def done(future: asyncio.Future[None]) -> None:
+            if future.cancelled():
                 return
-            failure = ran.exception()
+            failure = future.exception()
             if failure is not None:
                 self._transport.failure = self._transport.failure or failure
             else:
@@ -277,36 +279,38 @@ class ConsensusThread:
         running.add_done_callback(done)
 
     def _check_disk(self) -> None:
-        free = shutil.disk_usage(self.config.data_dir).free
-        floor = self.config.limits.disk_floor_bytes
-        sentence = ""
-        if free < floor:
-            sentence = (
-                f"{self.config.node_id} has {free >> 20} MiB free in {self.config.data_dir}, below the floor "
-                f"of {floor >> 20} MiB; free space there"
+        free_bytes = shutil.disk_usage(self.config.data_dir).free
+        min_free_bytes = self.config.limits.disk_floor_bytes
+        message = ""
+        if free_bytes < min_free_bytes:
+            message = (
+                f"{self.config.node_id} has {free_bytes >> 20} MiB free in {self.config.data_dir}, below the minimum "
+                f"of {min_free_bytes >> 20} MiB; free up space on that disk"
             )
-        if bool(sentence) != bool(self.low_disk):
-            level, detail = (logging.ERROR, sentence) if sentence else (logging.WARNING, "there is free space again")
+        if bool(message) != bool(self.low_disk):
+            level, detail = (
+                (logging.ERROR, message) if message else (logging.WARNING, "enough disk space is free again")
+            )
             log.log(level, "event=disk_full voter=%s detail=%s", self.config.node_id, detail)
-        self.low_disk = sentence
-        self.voter.refuse_commands(sentence or None)
+        self.low_disk = message
+        self.voter.refuse_commands(message or None)
 
     def _halt(self, failure: BaseException) -> None:
-        sentence = str(failure) or type(failure).__name__
+        reason = str(failure) or type(failure).__name__
         if isinstance(failure, Removed):
-            self.removed = sentence
-            log.warning("event=voter_removed voter=%s sentence=%s", self.config.node_id, sentence)
-            self.voter.halt(sentence)
+            self.removed = reason
+            log.warning("event=voter_removed voter=%s sentence=%s", self.config.node_id, reason)
+            self.voter.halt(reason)
             return
         log.critical(
             "event=voter_halted voter=%s error=%s sentence=%s",
             self.config.node_id,
             type(failure).__name__,
-            sentence,
+            reason,
             exc_info=None if isinstance(failure, RaftError | Halt) else failure,
         )
         self.disk_trouble = trouble_behind(failure, self.config.data_dir)
-        self.voter.halt(sentence)
+        self.voter.halt(reason)
 
     async def _close(self, *, orderly: bool) -> None:
         self._tick_handle.cancel()
@@ -326,18 +330,18 @@ class ConsensusThread:
         self._lock_file.close()
 
     def _while_closing(self, call: Call) -> None:
-        """Do what is left. A disk that fails now changes nothing that anybody was told."""
+        """Run a remaining call during shutdown. Disk errors are only logged, as they affect no acknowledged write."""
         try:
             call()
         except RaftError as error:
             log.error("event=voter_closed_badly voter=%s error=%s", self.config.node_id, error)
 
     def stop(self) -> None:
-        """End after this turn. Only as a `call`."""
+        """Stop after the current turn. This method must be invoked through `call`."""
         self._stopping = True
         self._wake.set()
 
-    # What the transport asks and tells (see transport.TransportOwner)
+    # Transport callbacks (see transport.TransportOwner)
 
     def hello(self, nonce: bytes) -> Hello:
         return self.voter.membership.hello(nonce)
@@ -368,7 +372,7 @@ class ConsensusThread:
 
 
 class _Links:
-    """Passes messages on to the transport, which is made after the voter; nothing is sent before."""
+    """Forwards messages to the transport, which is created after the voter. Until then, messages are dropped."""
 
     transport: Transport | None = None
 
@@ -382,7 +386,7 @@ class _Links:
 
 
 def complete(answers: Iterable[Answer]) -> None:
-    """Set the results of futures, on their own loop."""
+    """Set the results of futures. This must run on the event loop that owns them."""
     for future, value in answers:
         if not future.done():
             future.set_result(value)

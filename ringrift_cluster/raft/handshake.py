@@ -1,11 +1,12 @@
-"""How two voters come to know each other, and the codes on the frames that follow.
+"""Mutual authentication between two voters, and the message authentication codes (MACs) on later frames.
 
-Both ends greet, prove that they know the cluster's secret (HMAC over both greetings, with each end's role in it,
-so that a proof cannot be sent back), and say whether they accept the other. Nothing of it may exceed 64 KiB.
+Each side sends a `Hello`, proves that it knows the cluster secret, and reports whether it accepts the other side. The
+proof is an HMAC over both `Hello` messages and the sender's role, which prevents reflection attacks. A handshake
+message may not exceed 64 KiB.
 
-Without TLS every later frame carries a keyed code, so nobody between two voters can change, repeat, drop or add one.
-The key comes from the secret and both greetings: it is new for every connection, and each direction has its own. The
-frames stay readable; only TLS encrypts.
+Without TLS, every later frame carries a MAC, so an attacker between two voters cannot modify, replay, drop or inject
+frames undetected. The MAC key is derived from the secret and both `Hello` messages, and differs for each connection and
+direction. Frames are encrypted only with TLS.
 """
 
 from __future__ import annotations
@@ -37,45 +38,51 @@ MAC_BYTES = 16
 
 
 class FrameMac:
-    """Codes for one direction of one connection. A code covers the number of its frame, and so the order."""
+    """Computes the MACs for one direction of a connection. Each MAC covers the frame's sequence number."""
 
     __slots__ = ("_count", "_key")
 
     def __init__(self, secret: bytes, role: bytes, greetings: bytes) -> None:
-        """`role` is the end that writes; `greetings` are those of both ends, the dialler's first."""
+        """Derive the key from the sender's `role` and both `Hello` messages (`greetings`), the initiator's first."""
         self._key = hmac.digest(secret, b"ringrift frames " + role + greetings, hashlib.sha256)
         self._count = 0
 
     def next(self, frame: bytes) -> bytes:
-        """The code of the next frame (16 bytes)."""
+        """Return the 16-byte MAC of the next frame."""
         self._count += 1
-        # BLAKE2 has a keyed mode of its own (RFC 7693); for a small frame it takes a tenth of the time of an HMAC.
+        # BLAKE2 has a built-in keyed mode (RFC 7693), which is ten times as fast as HMAC for a small frame.
         mac = hashlib.blake2b(self._count.to_bytes(8, "big"), key=self._key, digest_size=MAC_BYTES)
         mac.update(frame)
         return mac.digest()
 
     def matches(self, frame: bytes, mac: bytes | bytearray) -> bool:
-        """Whether `mac` is the code of the next frame."""
+        """Return whether `mac` is the correct MAC of the next frame."""
         return hmac.compare_digest(self.next(frame), mac)
 
 
 class HandshakeFailed(Exception):  # noqa: N818
-    """The connection is refused or must end; says why."""
+    """The connection is rejected or must be closed. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Security:
-    """How voters know each other: the shared secret, and mutual TLS. The contexts are asked for at each handshake."""
+    """Authentication settings for voters: the shared secret and mutual TLS.
+
+    The TLS contexts are requested again for each handshake.
+    """
 
     secret: bytes | None = None
     server_tls: Callable[[], ssl.SSLContext] | None = None
     client_tls: Callable[[], ssl.SSLContext] | None = None
-    #: while a cluster moves to TLS: links without it are made and accepted too; their frames carry codes
+    #: Also open and accept connections without TLS, for migrating a cluster to TLS. Their frames carry MACs.
     clear_too: bool = False
 
 
 class Greeter(Protocol):
-    """What a handshake asks of the voter; all on the transport's loop. `Membership` explains the first three."""
+    """Voter callbacks that a handshake invokes on the transport's event loop.
+
+    `Membership` documents the first three methods.
+    """
 
     def hello(self, nonce: bytes) -> Hello: ...
 
@@ -84,22 +91,22 @@ class Greeter(Protocol):
     def answered(self, hello: Hello, answer: Welcome) -> None: ...
 
     async def durable(self) -> None:
-        """Return once what was recorded so far is on disk."""
+        """Wait until all changes recorded so far are on disk."""
         ...
 
 
 class Greetings:
-    """The frames of a handshake, one after the other."""
+    """Reads the frames of a handshake in order."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
         self.read_bytes = 0
 
     async def next_bytes(self) -> bytes:
-        """Raises HandshakeFailed for one that is too large."""
+        """Read the next frame. Raises HandshakeFailed if the frame is too large."""
         size = int.from_bytes(await self._reader.readexactly(4), "big")
         if size > MAX_GREETING_BYTES:
-            raise HandshakeFailed("a greeting above the limit")
+            raise HandshakeFailed("handshake message exceeds the size limit")
         data = await self._reader.readexactly(size)
         self.read_bytes += 4 + size
         return data
@@ -109,7 +116,7 @@ class Greetings:
 
 
 class Handshake:
-    """The handshakes of one voter."""
+    """Performs the handshakes on one voter's connections."""
 
     def __init__(
         self,
@@ -119,7 +126,7 @@ class Handshake:
         pending: PendingConnections,
         dials: Callable[[str], bool],
     ) -> None:
-        """`dials` says whether a connection to this name is wanted."""
+        """Initialize the handshake. `dials` returns whether this voter wants a connection to the given node ID."""
         self._security = security
         self._greeter = greeter
         self._counters = counters
@@ -133,25 +140,26 @@ class Handshake:
         dialed: str | None,
         pending: PendingConnection | None,
     ) -> tuple[str, tuple[FrameMac, FrameMac] | None]:
-        """Greet, prove and judge, both ways; returns the peer's name and the frame codes, outbound first.
+        """Perform the mutual handshake. Return the peer's node ID and the (outbound, inbound) frame MACs, if any.
 
-        `dialed` is whom we dialled, None when they dialled us. Raises HandshakeFailed, and what reading and decoding
-        raise.
+        `dialed` is the node that this voter connected to, or None for an incoming connection. Raises HandshakeFailed,
+        and propagates read and decoding errors.
         """
-        ours = self._greeter.hello(secrets.token_bytes(32))
-        our_bytes = encode(ours)
+        our_hello = self._greeter.hello(secrets.token_bytes(32))
+        our_bytes = encode(our_hello)
         writer.write(prefixed(our_bytes))
         their_bytes = await greetings.next_bytes()
-        theirs = decode_greeting(their_bytes)
-        if not isinstance(theirs, Hello) or (dialed is not None and theirs.node_id != dialed):
-            raise HandshakeFailed(f"expected {dialed or 'a greeting'}")
-        self._check_certificate(writer, theirs.node_id)
+        their_hello = decode_greeting(their_bytes)
+        if not isinstance(their_hello, Hello) or (dialed is not None and their_hello.node_id != dialed):
+            raise HandshakeFailed(f"expected a Hello message from {dialed or 'the peer'}")
+        self._check_certificate(writer, their_hello.node_id)
         if pending is not None:
-            pending.greeted = self._dials(theirs.node_id) and theirs.node_id != ours.node_id
+            pending.greeted = self._dials(their_hello.node_id) and their_hello.node_id != our_hello.node_id
         dialer, acceptor = (our_bytes, their_bytes) if dialed else (their_bytes, our_bytes)
         our_role, their_role = (b"dial", b"accept") if dialed else (b"accept", b"dial")
         our_proof = _framed(Proof(self._mac(our_role, dialer, acceptor)))
-        # The end that was dialled proves itself second: nobody gets a proof to guess the secret from by only dialling.
+        # The acceptor sends its proof second, so an attacker cannot obtain a proof for guessing the secret just by
+        # connecting.
         if dialed:
             writer.write(our_proof)
         proof = await greetings.next()
@@ -161,45 +169,50 @@ class Handshake:
             raise HandshakeFailed("the peer does not know the cluster's secret")
         if not dialed:
             writer.write(our_proof)
-        verdict = self._greeter.judge(theirs)
+        our_response = self._greeter.judge(their_hello)
         await self._greeter.durable()
-        writer.write(_framed(verdict))
-        if pending is not None and not verdict.reason:
-            self._pending.authenticated(pending, theirs.node_id)
-        answer = await greetings.next()
-        if not isinstance(answer, Welcome):
-            raise HandshakeFailed("expected an answer to our greeting")
-        if verdict.reason:
-            # The answer of a node that is no voter does not count, least of all about our own log.
-            self._counters.refusals[verdict.reason] += 1
-            raise HandshakeFailed(verdict.detail)
-        self._greeter.answered(theirs, answer)
-        if answer.reason:
+        writer.write(_framed(our_response))
+        if pending is not None and not our_response.reason:
+            self._pending.authenticated(pending, their_hello.node_id)
+        their_response = await greetings.next()
+        if not isinstance(their_response, Welcome):
+            raise HandshakeFailed("expected a Welcome message in response to Hello")
+        if our_response.reason:
+            # Ignore the response of a rejected node, especially any claim about this voter's log.
+            self._counters.refusals[our_response.reason] += 1
+            raise HandshakeFailed(our_response.detail)
+        self._greeter.answered(their_hello, their_response)
+        if their_response.reason:
             self._counters.refusals["turned_away"] += 1
-            raise HandshakeFailed(answer.detail)
+            raise HandshakeFailed(their_response.detail)
         under_tls = writer.get_extra_info("ssl_object") is not None
-        return theirs.node_id, None if under_tls else self._frame_macs(our_role, their_role, dialer, acceptor)
+        return their_hello.node_id, None if under_tls else self._frame_macs(our_role, their_role, dialer, acceptor)
 
     def _frame_macs(
-        self, ours: bytes, theirs: bytes, dialer: bytes, acceptor: bytes
+        self, our_role: bytes, their_role: bytes, dialer: bytes, acceptor: bytes
     ) -> tuple[FrameMac, FrameMac] | None:
-        """Outbound and inbound; none without a secret to make them from."""
+        """Return the outbound and inbound frame MACs, or None if there is no secret to derive them from."""
         secret = self._security.secret
         if secret is None:
             return None
-        text = len(dialer).to_bytes(4, "big") + dialer + acceptor
-        return FrameMac(secret, ours, text), FrameMac(secret, theirs, text)
+        transcript = len(dialer).to_bytes(4, "big") + dialer + acceptor
+        return FrameMac(secret, our_role, transcript), FrameMac(secret, their_role, transcript)
 
-    def _check_certificate(self, writer: asyncio.StreamWriter, named: str) -> None:
-        """Under TLS the name must be that of the certificate, and a voter's. Raises HandshakeFailed."""
-        under_tls = writer.get_extra_info("ssl_object")
-        if self._security.server_tls is None or (under_tls is None and self._security.clear_too):
+    def _check_certificate(self, writer: asyncio.StreamWriter, claimed_id: str) -> None:
+        """Check that the peer's TLS certificate is a voter certificate for its claimed node ID.
+
+        Raises HandshakeFailed.
+        """
+        ssl_object = writer.get_extra_info("ssl_object")
+        if self._security.server_tls is None or (ssl_object is None and self._security.clear_too):
             return
-        shown = peer_identity(under_tls)
-        if shown != (named, True):
+        identity = peer_identity(ssl_object)
+        if identity != (claimed_id, True):
             self._counters.refusals["wrong_certificate"] += 1
-            whose = f"{'voter' if shown[1] else 'node'} {shown[0]}" if shown else "no node"
-            raise HandshakeFailed(f"{named} showed a certificate of {whose}")
+            subject = f"{'voter' if identity[1] else 'node'} {identity[0]}" if identity else "an unidentified peer"
+            raise HandshakeFailed(
+                f"{claimed_id} presented the certificate of {subject} instead of its own voter certificate"
+            )
 
     def _mac(self, role: bytes, dialer: bytes, acceptor: bytes) -> bytes:
         if self._security.secret is None:
@@ -213,5 +226,5 @@ def _framed(message: Message) -> bytes:
 
 
 def prefixed(data: bytes) -> bytes:
-    """One frame of the handshake, which carries no code."""
+    """Return `data` as a length-prefixed handshake frame, which carries no MAC."""
     return len(data).to_bytes(4, "big") + data

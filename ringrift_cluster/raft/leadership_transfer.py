@@ -1,10 +1,10 @@
-"""Leadership transfer that works under load: hold proposals, let the target catch up, then order it to take over.
+"""Leadership transfer that works under load: pause proposals, let the target catch up, then send it `TimeoutNow`.
 
-A voter that is not connected to a majority ignores the order: its election would only leave the cluster without a
-leader. One that was added this moment is not connected yet. So the order is repeated, and where no target was named
-it goes to the next voter that has caught up.
+A voter that is not connected to a majority ignores `TimeoutNow`, because its election would only leave the cluster
+without a leader. A newly added voter may not be connected yet. The leader therefore resends `TimeoutNow` and, if no
+target was specified, sends it to the next voter that has caught up.
 
-When a leader gives its place away by itself is decided in `voter` (a full disk) and `node/leadership.py` (its end).
+Automatic transfers are started in `voter` (when the disk is full) and in `node/leadership.py` (at shutdown).
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from ringrift_cluster.raft.pysyncobj_adapter import LEADER
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
-#: gets who leads afterwards, or None when nobody took over
+#: Callback that receives the new leader's node ID, or None if no voter took over.
 Done = Callable[[str | None], None]
 
-#: an order that shows no effect is repeated after so many
+#: Number of heartbeat intervals after which a `TimeoutNow` that had no effect is sent again.
 ORDER_AGAIN_HEARTBEATS = 2
 
 
 @dataclass(slots=True)
 class _Caller:
-    """Somebody who waits for another leader than `leader_before`."""
+    """A caller that is waiting for a leader other than `leader_before`."""
 
     deadline: float
     done: Done
@@ -37,20 +37,23 @@ class _Caller:
 
 @dataclass(slots=True)
 class LeadershipTransfer:
-    """Who waits for a new leader; and on the leader, the one transfer that runs while `voter.proposals.held`."""
+    """The callers waiting for a new leader and, on the leader, the transfer in progress.
+
+    A transfer is in progress while `voter.proposals.held` is set.
+    """
 
     callers: list[_Caller] = field(default_factory=list)
-    #: None: whoever has caught up
+    #: The voter that should become leader. None means any voter that has caught up.
     target: str | None = None
-    #: until when proposals are held
+    #: The time until which proposals are paused.
     hold_until: float = 0.0
-    #: who was ordered to take over, each time
+    #: The recipient of each `TimeoutNow` sent so far.
     ordered: list[str] = field(default_factory=list)
     order_at: float = 0.0
 
 
 def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> None:
-    """Transfer leadership, or ask the leader to."""
+    """Start a leadership transfer, or ask the leader to start one."""
     transfer, leader, now = voter.transfer, voter.raft.leader_id, voter.clock()
     if leader is None or leader == target or (target is not None and target not in voter.membership.voters):
         done(leader if leader is not None and leader == target else None)
@@ -67,7 +70,7 @@ def start(voter: Voter, target: str | None, timeout_s: float, done: Done) -> Non
 
 
 def step(voter: Voter, now: float) -> None:
-    """Carry a transfer on and answer who waits. Run after each tick."""
+    """Advance the transfer and notify the callers whose wait is over. Call this after each tick."""
     if voter.proposals.held:
         advance(voter, now)
     callers = voter.transfer.callers
@@ -75,14 +78,14 @@ def step(voter: Voter, now: float) -> None:
         return
     leader = voter.raft.leader_id
     for caller in list(callers):
-        moved = leader is not None and leader != caller.leader_before
-        if moved or now >= caller.deadline:
+        leader_changed = leader is not None and leader != caller.leader_before
+        if leader_changed or now >= caller.deadline:
             callers.remove(caller)
-            caller.done(leader if moved else None)
+            caller.done(leader if leader_changed else None)
 
 
 def advance(voter: Voter, now: float) -> None:
-    """On the leader: order a voter to take over once it has every entry."""
+    """On the leader, send `TimeoutNow` to a voter as soon as that voter has every entry."""
     transfer, timing = voter.transfer, voter.timing
     if voter.raft.role != LEADER or now >= transfer.hold_until:
         voter.proposals.held = False
@@ -94,27 +97,28 @@ def advance(voter: Voter, now: float) -> None:
         return
     voter.links.send(successor, TimeoutNow(voter.raft.term))
     if not transfer.ordered:
-        # The election takes a round trip and an fsync or two; then go on if still leader.
+        # The election takes a round trip and one or two fsyncs. If this voter is still leader after that, resume
+        # proposals.
         transfer.hold_until = now + timing.election_max_s
     transfer.ordered.append(successor)
     transfer.order_at = now + ORDER_AGAIN_HEARTBEATS * timing.heartbeat_s
 
 
 def _successor(voter: Voter) -> str | None:
-    """A voter that has every entry and answered lately, one that was not ordered yet first."""
-    transfer, answered = voter.transfer, voter.raft.answered_at
-    lately = max(answered.values(), default=0.0) - 2 * voter.timing.heartbeat_s
-    wanted = voter.membership.others if transfer.target is None else (transfer.target,)
-    ready = [
+    """Return a voter that has every entry and responded recently, preferring the fewest `TimeoutNow` attempts."""
+    transfer, response_times = voter.transfer, voter.raft.answered_at
+    cutoff = max(response_times.values(), default=0.0) - 2 * voter.timing.heartbeat_s
+    targets = voter.membership.others if transfer.target is None else (transfer.target,)
+    up_to_date = [
         name
-        for name in wanted
-        if voter.raft.match_index.get(name) == voter.journal.last_index and answered.get(name, 0.0) >= lately
+        for name in targets
+        if voter.raft.match_index.get(name) == voter.journal.last_index and response_times.get(name, 0.0) >= cutoff
     ]
-    return min(ready, key=lambda name: (transfer.ordered.count(name), name), default=None)
+    return min(up_to_date, key=lambda name: (transfer.ordered.count(name), name), default=None)
 
 
 def halt(voter: Voter) -> None:
-    """The voter stops: nobody waits any longer."""
+    """Report a failed transfer to all waiting callers because the voter is stopping."""
     callers, voter.transfer.callers = voter.transfer.callers, []
     for caller in callers:
         caller.done(None)

@@ -1,7 +1,7 @@
-"""The log of one voter: entries in memory for the library, changes gathered for the disk.
+"""A voter's in-memory Raft log, which pysyncobj uses as its journal, and the changes not yet written to disk.
 
-Nothing here touches a file. `take` returns what changed since the last call as one `Batch`, which the store writes
-in one transaction. While `dirty`, whatever shows a change must wait.
+This module does no file I/O. `take` returns the changes since its last call as one `Batch`, which the store writes in
+one transaction. While the journal is `dirty`, messages that depend on those changes must not be sent.
 """
 
 from __future__ import annotations
@@ -15,19 +15,19 @@ from ringrift_cluster.raft.messages import LogEntry
 from ringrift_cluster.raft.voter_list import Configurations
 
 SCHEMA = 1
-#: type bytes of the library's entries that we admit
+#: The pysyncobj entry type bytes that are accepted.
 REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
 
 
 @dataclass(slots=True)
 class Batch:
-    """One durable step: first the deletions, then the entries, then the facts."""
+    """One atomic write to the store. Deletions are applied first, then new entries, then metadata (`facts`)."""
 
-    #: every entry goes (a snapshot takes their place)
+    #: Delete every entry, because a snapshot replaces the log.
     clear: bool = False
-    #: entries at or above go
+    #: Delete the entries at or above this index.
     truncate_from: int | None = None
-    #: entries below go
+    #: Delete the entries below this index.
     drop_before: int | None = None
     entries: list[LogEntry] = field(default_factory=list)
     facts: dict[str, str] = field(default_factory=dict)
@@ -35,14 +35,14 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class StoredLog:
-    """What a store holds when it is opened."""
+    """The contents of a store when it is opened."""
 
     facts: Mapping[str, str]
     entries: Sequence[LogEntry]
 
 
 class Store(Protocol):
-    """Durable storage of a journal. `write` returns once the batch would survive a power cut."""
+    """Durable storage for a journal. `write` returns only when the batch would survive a power failure."""
 
     def load(self) -> StoredLog: ...
 
@@ -52,10 +52,10 @@ class Store(Protocol):
 
 
 class Journal:
-    """The library's list of entries, with term, vote and commit index, and our own facts.
+    """The Raft log entries, current term, vote and commit index for pysyncobj, plus this package's metadata.
 
-    `birth_id` goes into the no-op of a leader that knows no cluster id: the first one committed names
-    the cluster, on every voter alike.
+    A leader that has no cluster ID puts `birth_id` into its no-op entry. The first such entry to be committed
+    determines the cluster ID on every voter.
     """
 
     def __init__(self, stored: StoredLog, birth_id: str = "") -> None:
@@ -63,27 +63,27 @@ class Journal:
         self._facts: dict[str, str] = dict(stored.facts)
         self._batch = Batch()
         self._birth_id = birth_id
-        #: entries at or below are committed or applied here and can never be removed from the tail
+        #: Entries at or below this index are committed or applied on this voter and must never be truncated.
         self.committed = 0
-        #: bytes of the entries held
+        #: Total size of the entries in memory.
         self.size_bytes = sum(len(e[0]) for e in self._entries)
         self._dirty = False
-        #: who votes, as the entries say it
+        #: The voter configurations found in the log entries.
         self.configurations = Configurations()
         for data, index, _ in self._entries:
             self._note_configuration(data, index)
-        for before, after in zip(self._entries, self._entries[1:], strict=False):
-            if after[1] != before[1] + 1 or after[2] < before[2]:
+        for previous, current in zip(self._entries, self._entries[1:], strict=False):
+            if current[1] != previous[1] + 1 or current[2] < previous[2]:
                 raise JournalDamaged(
-                    f"the journal has a gap: entry {after[1]} of term {after[2]} follows entry {before[1]} "
-                    f"of term {before[2]}; {REPAIR}"
+                    f"the journal has a gap: entry {current[1]} of term {current[2]} follows entry {previous[1]} "
+                    f"of term {previous[2]}; {REPAIR}"
                 )
 
-    # What the library calls
+    # Journal interface for pysyncobj
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         if self._entries and idx != self._entries[-1][1] + 1:
-            raise Diverged(f"entry {idx} was to follow entry {self._entries[-1][1]}")
+            raise Diverged(f"cannot append entry {idx} directly after entry {self._entries[-1][1]}")
         if command == b"\x01" and idx > 1 and not self.fact("cluster_id"):
             command += self._birth_id.encode()
         entry = (command, idx, term)
@@ -102,26 +102,26 @@ class Journal:
             raise JournalDamaged(f"{error}; {REPAIR}") from error
 
     def clear(self) -> NoReturn:
-        raise Diverged("the library wanted to clear the journal")
+        raise Diverged("pysyncobj unexpectedly tried to clear the journal")
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 - the library's names
         index = self._entries[0][1] + entryFrom
         if index <= self.committed:
             raise Diverged(
-                f"entry {index} was to be removed, but everything up to {self.committed} is committed here; "
+                f"cannot remove entry {index}: this voter has committed all entries up to {self.committed}; "
                 "this voter or its leader has lost or altered data"
             )
         self.size_bytes -= sum(len(e[0]) for e in self._entries[entryFrom:])
         del self._entries[entryFrom:]
         self._batch.entries = [e for e in self._batch.entries if e[1] < index]
-        earlier = self._batch.truncate_from
-        self._batch.truncate_from = index if earlier is None else min(earlier, index)
+        pending_truncation = self._batch.truncate_from
+        self._batch.truncate_from = index if pending_truncation is None else min(pending_truncation, index)
         self._dirty = True
         self.configurations.truncated(index)
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803
         if not 0 <= entryTo < len(self._entries):
-            raise Diverged(f"{entryTo} of {len(self._entries)} entries were to be compacted; one must stay")
+            raise Diverged(f"cannot compact {entryTo} of {len(self._entries)} entries: at least one entry must remain")
         if entryTo == 0:
             return
         self.size_bytes -= sum(len(e[0]) for e in self._entries[:entryTo])
@@ -142,7 +142,7 @@ class Journal:
     def onOneSecondTimer(self) -> None: ...  # noqa: N802
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:  # noqa: N802, N803
-        # It forces no fsync of its own: it is written with the next batch.
+        # The commit index does not trigger an fsync. It is written with the next batch.
         self._note("commit", str(raftCommitIndex))
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802
@@ -150,7 +150,7 @@ class Journal:
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:  # noqa: N802, N803
         if term < self.getCurrentTerm():
-            raise Diverged(f"the term was to go back from {self.getCurrentTerm()} to {term}")
+            raise Diverged(f"the current term cannot decrease from {self.getCurrentTerm()} to {term}")
         self._note("term", str(term))
         self._note("vote", votedForNodeId or "")
         self._dirty = True
@@ -161,11 +161,11 @@ class Journal:
     def getVotedForNodeId(self) -> str | None:  # noqa: N802
         return self.fact("vote") or None
 
-    # What this package calls
+    # Interface for the rest of this package
 
     @property
     def dirty(self) -> bool:
-        """Whether something a message or a commit may show is not on disk yet."""
+        """Whether there are unwritten changes that a message or a commit could depend on."""
         return self._dirty
 
     @property
@@ -184,21 +184,21 @@ class Journal:
         return bool(self._entries) and self._entries[0][1] <= index <= self._entries[-1][1]
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, or None when it is not held."""
+        """Return the term of the entry at `index`, or None if that entry is not in the log."""
         return self._entries[index - self._entries[0][1]][2] if self.holds(index) else None
 
     def entry(self, index: int) -> LogEntry:
-        """An entry that is held; raises KeyError."""
+        """Return the entry at `index`. Raises KeyError if that entry is not in the log."""
         if not self.holds(index):
             raise KeyError(index)
         return self._entries[index - self._entries[0][1]]
 
     def fact(self, name: str) -> str:
-        """A durable fact by name, empty when unknown."""
+        """Return a persistent metadata value, or an empty string if it is not set."""
         return self._facts.get(name, "")
 
     def set_fact(self, name: str, value: str) -> None:
-        """Change a fact that messages may show: it is on disk before they leave."""
+        """Set a metadata value that must be on disk before any message that depends on it is sent."""
         if self._facts.get(name) != value:
             self._note(name, value)
             self._dirty = True
@@ -209,11 +209,11 @@ class Journal:
             self._batch.facts[name] = value
 
     def drop_before(self, index: int) -> None:
-        """Compact: forget entries below `index`, which must be held."""
+        """Compact the log by discarding the entries below `index`, which must be in the log."""
         self.deleteEntriesTo(index - self._entries[0][1])
 
     def reset(self, index: int, term: int) -> None:
-        """Replace all entries by the position of a snapshot."""
+        """Replace all entries with a single no-op entry at a snapshot's index and term."""
         base = (bytes((NO_OP,)), index, term)
         self._entries = [base]
         self.size_bytes = 1
@@ -223,7 +223,7 @@ class Journal:
         self._dirty = True
 
     def take(self) -> Batch | None:
-        """The changes since the last call, or None when there are none."""
+        """Return and reset the changes since the last call, or return None if there are none."""
         batch = self._batch
         self._dirty = False
         if not (batch.clear or batch.entries or batch.facts or batch.truncate_from or batch.drop_before):

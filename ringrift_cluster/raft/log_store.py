@@ -1,13 +1,13 @@
-"""A voter's log on disk: SQLite in WAL mode, one fsync a batch, everything under checksums.
+"""A voter's Raft log on disk: SQLite in WAL mode, with one fsync per batch and checksums on all data.
 
-Each entry's CRC covers its position, its bytes and the CRC before it, so an older version of a page shows as well as
-a flipped bit. One row, the summary, is written with every batch: where the log begins and ends, the CRC there, and a
-checksum over all facts.
+Each entry's CRC covers its index, term and data and the previous entry's CRC, so it detects stale pages as well as
+flipped bits. Every batch also writes a summary row with the first and last index of the log, the CRCs at both ends, and
+a checksum of all metadata.
 
-SQLite cannot notice that the end of its file is gone. For that there is one line beside it, `journal.mark`: how far the
-journal was known to be on disk. It is written after each durable batch and never synced itself, so it may lag behind
-the journal (after a power cut by some seconds) and never runs ahead of it. A journal that is behind its mark has lost
-what was on disk: its end was cut, its write-ahead log is gone, or an older copy was put back.
+SQLite cannot detect that the end of its file has been lost. The one-line high-water mark file, `journal.mark`,
+therefore records the last batch known to be on disk. The mark is updated after each durable batch but is never synced,
+so it can lag behind the journal (by a few seconds after a power failure) but is never ahead. A journal that is behind
+its mark has lost durable data: the file was truncated, its write-ahead log is missing, or an older copy was restored.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _LINE = re.compile(rb"([0-9a-f]{1,32}|-) +(\d{20}) ([0-9a-f]{8})\n")
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """The log's id (empty while it has none) and the number of its last batch."""
+    """The high-water mark of a journal: its log ID (empty if not yet assigned) and the number of its last batch."""
 
     log_id: str
     batch: int
@@ -48,29 +48,29 @@ def mark_path(journal: Path) -> Path:
 
 
 def encode_mark(mark: Mark) -> bytes:
-    """A line of 63 bytes, within one sector."""
+    """Encode the mark as a 63-byte line, which fits in one disk sector."""
     body = f"{mark.log_id or '-':<32} {mark.batch:020d} ".encode("ascii")
     return body + f"{zlib.crc32(body):08x}\n".encode("ascii")
 
 
 def read_mark(journal: Path) -> Mark | None:
-    """The mark of a journal; None when there is none. Raises ValueError for one that cannot be read."""
+    """Return the journal's high-water mark, or None if it has no mark file. Raises ValueError if it is corrupt."""
     try:
         data = mark_path(journal).read_bytes()
     except FileNotFoundError:
         return None
-    found = _LINE.fullmatch(data)
-    if found is None or zlib.crc32(data[: found.start(3)]) != int(found[3], 16):
-        raise ValueError(f"the mark {mark_path(journal)} cannot be read")
-    log_id = found[1].decode("ascii")
-    return Mark("" if log_id == "-" else log_id, int(found[2]))
+    match = _LINE.fullmatch(data)
+    if match is None or zlib.crc32(data[: match.start(3)]) != int(match[3], 16):
+        raise ValueError(f"the high-water mark file {mark_path(journal)} is corrupt")
+    log_id = match[1].decode("ascii")
+    return Mark("" if log_id == "-" else log_id, int(match[2]))
 
 
 class MarkFile:
-    """The file mapped into memory, so that a mark is a copy of some bytes and outlives a killed process."""
+    """The memory-mapped high-water mark file. An update is only a memory copy and survives if the process is killed."""
 
     def __init__(self, journal: Path, mark: Mark) -> None:
-        """Raises OSError."""
+        """Open or create the mark file and write `mark` to it. Raises OSError."""
         line = encode_mark(mark)
         file = os.open(mark_path(journal), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -92,23 +92,23 @@ BEGIN;
 CREATE TABLE entries (idx INTEGER PRIMARY KEY, term INTEGER NOT NULL, crc INTEGER NOT NULL, data BLOB NOT NULL);
 CREATE TABLE facts (name TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 """
-#: pages after which the write-ahead log is brought into the file and begun anew, and the bytes it has by then
+#: Number of pages after which the write-ahead log is checkpointed and restarted, and its size in bytes by then.
 LOG_PAGES = 1000
 LOG_BYTES = 32 + (LOG_PAGES + 64) * (24 + 4096)
-#: the name of its row
+#: Name of the summary row in the `facts` table.
 _SUMMARY = "seal"
 
 
-def crc(entry: LogEntry, before: int) -> int:
-    """CRC32 over the CRC of the entry before and an entry's position and bytes."""
-    return zlib.crc32(entry[0], zlib.crc32(struct.pack("<QQ", entry[1], entry[2]), before))
+def crc(entry: LogEntry, previous_crc: int) -> int:
+    """Return the CRC32 of an entry's index, term and data, chained to the previous entry's CRC."""
+    return zlib.crc32(entry[0], zlib.crc32(struct.pack("<QQ", entry[1], entry[2]), previous_crc))
 
 
 @dataclass(frozen=True, slots=True)
 class LogSummary:
-    """What one batch left: its number, and the log from `first` to `last` (0, 0: empty).
+    """The state of the log after a batch: the batch number and the `first` and `last` index (both 0 if empty).
 
-    `base` is the CRC before the first entry, `tail` that of the last one.
+    `base` is the CRC that precedes the first entry, and `tail` is the CRC of the last entry.
     """
 
     batch: int = 0
@@ -123,7 +123,7 @@ class LogSummary:
 
     @classmethod
     def decode(cls, text: str, facts: Mapping[str, str]) -> LogSummary:
-        """Raises ValueError when its checksum is not that of these facts."""
+        """Parse a summary row. Raises ValueError if its checksum does not match the row and the metadata in `facts`."""
         body, _, check = text.rpartition(" ")
         batch, first, last, base, tail = body.split(" ")
         summary = cls(int(batch), int(first), int(last), int(base, 16), int(tail, 16))
@@ -137,16 +137,16 @@ def _check(body: str, facts: Mapping[str, str]) -> int:
 
 
 def _connect_to_read(path: Path) -> sqlite3.Connection:
-    # The URI of a path has `#`, `?` and `%` escaped.
+    # `as_uri` escapes `#`, `?` and `%` in the path.
     uri = f"{path.absolute().as_uri()}?mode=ro"
     db = sqlite3.connect(uri, uri=True, isolation_level=None, check_same_thread=False)
     try:
         db.execute("SELECT 1 FROM sqlite_master")
     except sqlite3.OperationalError:
-        # SQLite makes its other files even for a reader, which a full or read-only disk refuses. Without a write-ahead
-        # log everything is in this one, and it can do without them.
-        ahead = path.with_name(f"{path.name}-wal")
-        if ahead.exists() and ahead.stat().st_size:
+        # SQLite creates auxiliary files even for a reader, which fails on a full or read-only disk. If the write-ahead
+        # log is missing or empty, the main file contains all data and can be opened as immutable.
+        wal_path = path.with_name(f"{path.name}-wal")
+        if wal_path.exists() and wal_path.stat().st_size:
             db.close()
             raise
         db.close()
@@ -155,29 +155,31 @@ def _connect_to_read(path: Path) -> sqlite3.Connection:
 
 
 class SqliteStore:
-    """The store at `path`.
+    """A journal store in the SQLite database at `path`.
 
-    Raises DiskFailed for what the disk cannot do, such as any failed write, and JournalDamaged for what was read and
-    cannot be trusted.
+    Raises DiskFailed if a disk operation fails, which includes every failed write, and JournalDamaged if the stored
+    data is corrupt.
 
-    `behind_is_fine` opens a journal that has lost its end, for those who look at what is left.
+    `behind_is_fine` allows opening a journal that is behind its high-water mark, to inspect the remaining data.
     """
 
     def __init__(self, path: Path, *, read_only: bool = False, behind_is_fine: bool = False) -> None:
         self.path = path
         self._mark_file: MarkFile | None = None
-        #: the mark beside the file and, when there is a bad one, a sentence about it
+        #: The high-water mark, and an explanation if the mark file is corrupt.
         self.mark, self.mark_problem = self._look_at_mark()
         try:
-            gone = not path.exists() or path.stat().st_size == 0
+            is_missing_or_empty = not path.exists() or path.stat().st_size == 0
         except OSError as error:
             self._give_up("opened", error)
         if read_only and not path.exists():
             raise self._damaged("is missing")
-        if gone and self.mark is not None:
-            raise self._damaged(f"is {'empty' if path.exists() else 'missing'}, and its mark says that it was not")
+        if is_missing_or_empty and self.mark is not None:
+            raise self._damaged(
+                f"is {'empty' if path.exists() else 'missing'}, but its high-water mark file shows that it was in use"
+            )
         try:
-            # The helper thread that waits for the disk is not the one that opens; they never overlap.
+            # The connection may be used by a thread other than the one that opened it, but never concurrently.
             if read_only:
                 self._db = _connect_to_read(path)
             else:
@@ -187,7 +189,7 @@ class SqliteStore:
         try:
             self._open(read_only=read_only)
             self._own_facts, self.summary = self._read_facts()
-            #: how the journal is behind its mark, a sentence, or empty
+            #: Describes how the journal disagrees with its high-water mark. Empty if it does not.
             self.behind = self._lag()
             if self.behind and not behind_is_fine:
                 raise JournalDamaged(f"{self.behind}; {REPAIR}")
@@ -202,10 +204,10 @@ class SqliteStore:
             raise
 
     def _lengthen_log(self) -> None:
-        """Make the write-ahead log as long as it gets between two checkpoints before it is used.
+        """Preallocate the write-ahead log to the size that it reaches between two checkpoints.
 
-        While it grows, each sync waits until the file system has recorded its new length, and voters on one
-        disk wait for each other there. What lies behind the last frame is no frame and is never read.
+        While the file grows, each sync waits for the file system to record the new length, and voters that share a disk
+        block each other. SQLite never reads the padding after the last valid frame.
         """
         path = self.path.with_name(f"{self.path.name}-wal")
         with path.open("ab") as file:
@@ -213,15 +215,15 @@ class SqliteStore:
             file.flush()
             sync_descriptor(file.fileno())
 
-    def _give_up(self, undone: str, error: sqlite3.Error | OSError) -> NoReturn:
-        """Raise JournalDamaged where SQLite has found the file wrong, else DiskFailed."""
+    def _give_up(self, failed_action: str, error: sqlite3.Error | OSError) -> NoReturn:
+        """Raise JournalDamaged if SQLite reported corruption, or DiskFailed for any other error."""
         if is_damage(error):
-            raise self._damaged(f"cannot be {undone} ({error})") from error
-        trouble = trouble_with(self.path, error)
-        raise DiskFailed(f"the journal {self.path} cannot be {undone}: {trouble}") from trouble
+            raise self._damaged(f"cannot be {failed_action} ({error})") from error
+        disk_error = trouble_with(self.path, error)
+        raise DiskFailed(f"the journal {self.path} cannot be {failed_action}: {disk_error}") from disk_error
 
-    def _damaged(self, what: str) -> JournalDamaged:
-        return JournalDamaged(f"the journal {self.path} {what}; {REPAIR}")
+    def _damaged(self, problem: str) -> JournalDamaged:
+        return JournalDamaged(f"the journal {self.path} {problem}; {REPAIR}")
 
     def _look_at_mark(self) -> tuple[Mark | None, str]:
         try:
@@ -229,40 +231,41 @@ class SqliteStore:
         except OSError as error:
             self._give_up("opened", error)
         except ValueError as error:
-            # A power cut may leave it so: it is never synced. What it would have shown stays unknown.
+            # The mark is never synced, so a power failure can corrupt it. The position that it recorded is then
+            # unknown.
             log.warning("event=mark_unreadable reason=%s", error)
-            return None, f"{error}; nothing else is wrong with it, and the voter writes it anew when it starts"
+            return None, f"{error}; this does not affect the journal, and the voter rewrites the file when it starts"
 
     def _open(self, *, read_only: bool) -> None:
-        run = self._db.execute
+        execute = self._db.execute
         if not read_only:
-            run("PRAGMA synchronous=FULL")
-            run("PRAGMA fullfsync=ON")  # macOS: also flush the drive's cache, at commits and at checkpoints
-            # A write-ahead log that is written over again is synced twice as fast as one that still grows.
-            run(f"PRAGMA wal_autocheckpoint={LOG_PAGES}")
-            run("PRAGMA cache_size=-8192")
-            (mode,) = run("PRAGMA journal_mode=WAL").fetchone()
+            execute("PRAGMA synchronous=FULL")
+            execute("PRAGMA fullfsync=ON")  # On macOS, also flush the drive's cache at commits and checkpoints.
+            # Syncing a write-ahead log that is being overwritten is twice as fast as syncing one that is growing.
+            execute(f"PRAGMA wal_autocheckpoint={LOG_PAGES}")
+            execute("PRAGMA cache_size=-8192")
+            (mode,) = execute("PRAGMA journal_mode=WAL").fetchone()
             if mode != "wal":
-                raise sqlite3.OperationalError(f"its mode is {mode}")
+                raise sqlite3.OperationalError(f"the SQLite journal mode is {mode}, expected wal")
         else:
-            # One view for all that is read, also where a voter goes on writing.
-            run("BEGIN")
-        # A damaged list of free pages would let a later write go over a page in use.
-        (found,) = run("PRAGMA quick_check(1)").fetchone()
-        if found != "ok":
-            raise self._damaged(f"is not sound ({' '.join(str(found).split())})")
-        tables = {name for (name,) in run("SELECT name FROM sqlite_master WHERE type = 'table'")}
+            # Read in one transaction, so that the view is consistent even while a voter is writing.
+            execute("BEGIN")
+        # A corrupt free-page list would let a later write overwrite a page that is in use.
+        (check_result,) = execute("PRAGMA quick_check(1)").fetchone()
+        if check_result != "ok":
+            raise self._damaged(f"failed SQLite's integrity check ({' '.join(str(check_result).split())})")
+        tables = {name for (name,) in execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if not tables and self.mark is None and not read_only:
             facts = {"schema": str(SCHEMA)}
             self._db.executescript(_TABLES)
             self._db.executemany(
                 "INSERT INTO facts VALUES (?, ?)", [*facts.items(), (_SUMMARY, LogSummary().encode(facts))]
             )
-            run("COMMIT")
+            execute("COMMIT")
         elif not tables and self.mark is None:
-            raise JournalUnused(f"nothing was written to the journal {self.path} yet; start its node again")
+            raise JournalUnused(f"the journal {self.path} has not been initialized; start its node again")
         elif not {"entries", "facts"} <= tables:
-            raise self._damaged("lacks its tables")
+            raise self._damaged("is missing its tables")
 
     def _read_facts(self) -> tuple[dict[str, str], LogSummary]:
         try:
@@ -276,13 +279,13 @@ class SqliteStore:
         except (ValueError, TypeError) as error:
             if facts.get("schema", str(SCHEMA)) == str(SCHEMA):
                 raise self._damaged(
-                    "has facts (term, vote, commit index, ids) that do not match their checksum"
+                    "has metadata (term, vote, commit index, IDs) that does not match its checksum"
                 ) from error
             summary = LogSummary()
         if facts.get("schema") != str(SCHEMA):
             raise JournalDamaged(
-                f"the journal {self.path} has schema {facts.get('schema')}, this release reads {SCHEMA}; "
-                "start the release that wrote it"
+                f"the journal {self.path} has schema version {facts.get('schema')}, but this release reads "
+                f"version {SCHEMA}; use the release that wrote the journal"
             )
         return facts, summary
 
@@ -292,11 +295,14 @@ class SqliteStore:
             return ""
         log_id = self._own_facts.get("log_id", "")
         if mark.log_id not in ("", log_id):
-            return f"the journal {self.path} is of another log than the mark beside it: one of them came from elsewhere"
+            return (
+                f"the journal {self.path} and its high-water mark file have different log IDs: "
+                "one of the files came from another data directory"
+            )
         if self.summary.batch < mark.batch:
             return (
-                f"the journal {self.path} lacks the last {mark.batch - self.summary.batch} of {mark.batch} batches "
-                "that were on disk: its end or its -wal file is lost, or an older copy was put back"
+                f"the journal {self.path} is missing the last {mark.batch - self.summary.batch} of {mark.batch} "
+                "batches written to disk: it was truncated, its -wal file was lost, or an older copy was restored"
             )
         return ""
 
@@ -304,11 +310,11 @@ class SqliteStore:
         return StoredLog(self.facts(), list(self.entries()))
 
     def facts(self) -> dict[str, str]:
-        """The facts, of a schema that this release reads, with a valid checksum. Raises JournalDamaged."""
+        """Return the metadata after validating its schema version and checksum. Raises JournalDamaged."""
         return dict(self._read_facts()[0])
 
     def entries(self) -> Iterator[LogEntry]:
-        """Every entry in order. Raises JournalDamaged at the first bad one or gap, and for an end that is missing."""
+        """Yield every entry in order. Raises JournalDamaged at the first corrupt or missing entry."""
         for entry, problem in self.walk():
             if problem:
                 raise JournalDamaged(f"{problem}; {REPAIR}")
@@ -316,9 +322,9 @@ class SqliteStore:
                 yield entry
 
     def walk(self) -> Iterator[tuple[LogEntry | None, str]]:
-        """Every entry that can be read, with a sentence on what is wrong there, or none.
+        """Yield (entry, problem) pairs. The problem is empty for a valid entry, and the entry is None if unreadable.
 
-        Raises JournalDamaged when SQLite cannot go on.
+        Raises JournalDamaged if corruption prevents SQLite from reading further.
         """
         try:
             yield from self._walk(self._db.execute("SELECT idx, term, crc, data FROM entries ORDER BY idx"))
@@ -327,81 +333,81 @@ class SqliteStore:
 
     def _walk(self, rows: Iterable[tuple[Any, ...]]) -> Iterator[tuple[LogEntry | None, str]]:
         summary = self.summary
-        expected, before = summary.first, summary.base
+        expected_index, previous_crc = summary.first, summary.base
         for row in rows:
             index, term, stored_crc, data = row
-            typed = [type(value) for value in row] == [int, int, int, bytes]
-            if not typed or index < 1 or term < 0:
-                yield None, f"a row of the journal {self.path} at {index!r} is no entry"
-                expected, before = (index + 1, 0) if isinstance(index, int) else (expected, 0)
+            has_valid_types = [type(value) for value in row] == [int, int, int, bytes]
+            if not has_valid_types or index < 1 or term < 0:
+                yield None, f"row {index!r} of the journal {self.path} is not a valid log entry"
+                expected_index, previous_crc = (index + 1, 0) if isinstance(index, int) else (expected_index, 0)
                 continue
             entry = (data, index, term)
             problem = ""
-            if index != expected:
+            if index != expected_index:
                 problem = (
-                    f"the journal {self.path} lacks entries {expected} to {index - 1}"
-                    if index > expected > 0
-                    else f"the journal {self.path} holds entry {index}, which should not be there"
+                    f"the journal {self.path} is missing entries {expected_index} to {index - 1}"
+                    if index > expected_index > 0
+                    else f"the journal {self.path} contains the unexpected entry {index}"
                 )
-            elif crc(entry, before) != stored_crc:
+            elif crc(entry, previous_crc) != stored_crc:
                 problem = f"entry {index} in the journal {self.path} does not match its checksum"
             yield entry, problem
-            expected, before = index + 1, stored_crc
-        last = expected - 1 if summary.first else 0
+            expected_index, previous_crc = index + 1, stored_crc
+        last = expected_index - 1 if summary.first else 0
         if summary.last > last:
-            yield None, f"the journal {self.path} lacks its last entries, {last + 1} to {summary.last}"
-        elif summary.last < last or before != summary.tail:
+            yield None, f"the journal {self.path} is missing its last entries, {last + 1} to {summary.last}"
+        elif summary.last < last or previous_crc != summary.tail:
             yield None, f"the journal {self.path} does not end with the entry that was written last"
 
     def write(self, batch: Batch) -> None:
-        run = self._db.execute
+        execute = self._db.execute
         try:
-            run("BEGIN IMMEDIATE")
+            execute("BEGIN IMMEDIATE")
             summary = self._extended(self._shortened(batch), batch.entries)
             facts = {**self._own_facts, **batch.facts}
             for row in (*batch.facts.items(), (_SUMMARY, summary.encode(facts))):
-                run("INSERT INTO facts VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", row)
-            run("COMMIT")
+                execute("INSERT INTO facts VALUES (?, ?) ON CONFLICT (name) DO UPDATE SET value = excluded.value", row)
+            execute("COMMIT")
         except sqlite3.Error as error:
-            trouble = trouble_with(self.path, error)
+            disk_error = trouble_with(self.path, error)
             raise DiskFailed(
-                f"writing the journal {self.path} failed, and the voter stops rather than guess what is on disk: "
-                f"{trouble}"
-            ) from trouble
+                f"writing the journal {self.path} failed, and the voter must stop because the disk state is unknown: "
+                f"{disk_error}"
+            ) from disk_error
         self._own_facts, self.summary = facts, summary
         if self._mark_file is not None:
             self._mark_file.write(Mark(facts.get("log_id", ""), summary.batch))
 
     def _shortened(self, batch: Batch) -> LogSummary:
-        """Carry out the deletions; returns the summary of what stays, with the batch's number."""
-        run = self._db.execute
+        """Apply the batch's deletions. Return the summary of the remaining log, with the new batch number."""
+        execute = self._db.execute
         summary = self.summary
-        number = summary.batch + 1
+        batch_number = summary.batch + 1
         if not (batch.clear or batch.truncate_from is not None or batch.drop_before is not None):
-            return LogSummary(number, summary.first, summary.last, summary.base, summary.tail)
+            return LogSummary(batch_number, summary.first, summary.last, summary.base, summary.tail)
         first, last = summary.first, summary.last
         if batch.clear:
-            run("DELETE FROM entries")
+            execute("DELETE FROM entries")
             first = last = 0
         if batch.truncate_from is not None:
-            run("DELETE FROM entries WHERE idx >= ?", (batch.truncate_from,))
+            execute("DELETE FROM entries WHERE idx >= ?", (batch.truncate_from,))
             last = min(last, batch.truncate_from - 1)
         base, tail = summary.base, summary.tail
         if batch.drop_before is not None:
             if first < batch.drop_before <= last:
                 base = self._crc_at(batch.drop_before - 1)
-            run("DELETE FROM entries WHERE idx < ?", (batch.drop_before,))
+            execute("DELETE FROM entries WHERE idx < ?", (batch.drop_before,))
             first = max(first, batch.drop_before)
         if not 0 < first <= last:
-            return LogSummary(number)
+            return LogSummary(batch_number)
         if last != summary.last:
             tail = self._crc_at(last)
-        return LogSummary(number, first, last, base, tail)
+        return LogSummary(batch_number, first, last, base, tail)
 
     def _crc_at(self, index: int) -> int:
         row = self._db.execute("SELECT crc FROM entries WHERE idx = ?", (index,)).fetchone()
         if row is None:
-            raise sqlite3.DatabaseError(f"entry {index} is gone")
+            raise sqlite3.DatabaseError(f"entry {index} is missing")
         return int(row[0])
 
     def _extended(self, summary: LogSummary, entries: list[LogEntry]) -> LogSummary:

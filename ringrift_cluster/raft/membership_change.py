@@ -1,16 +1,16 @@
-"""Changing who votes, on the leader: one voter at a time, and only what is safe.
+"""Cluster membership changes on the leader, one voter at a time.
 
-    add      invite the log -> it catches up as an observer -> append the list with it -> committed
-    remove                                                     append the list without it -> committed
+To add a voter, the leader invites the node, lets it catch up as a non-voting observer, and appends a configuration that
+includes it. To remove a voter, the leader appends a configuration without it.
 
-A list counts from the moment it is appended, so two lists under way at once could have majorities that do not
-meet. The next change therefore waits until
+A configuration takes effect as soon as it is appended, so two concurrent changes could have disjoint majorities. A
+change therefore waits until all of these conditions hold:
 
-- the last one is committed and a majority has applied it;
-- this leader has committed an entry of its own term (without that, two leaders in turn could each append a list that
-  differs from the other's in two voters);
-- a majority of the new list has answered this leader, in its term: a voter that it has not heard yet may have lost
-  its log.
+- The previous configuration is committed, and a majority has applied it.
+- This leader has committed an entry in its current term. Otherwise, two successive leaders could append configurations
+  that differ by two voters.
+- A majority of the new configuration has responded to this leader in its current term. A voter that has not responded
+  yet may have lost its log.
 """
 
 from __future__ import annotations
@@ -38,73 +38,76 @@ if TYPE_CHECKING:
 Outcome: TypeAlias = Configuration | ReplicaError
 Done = Callable[[Outcome], None]
 
-#: the log ids that a leader learned are written into the list this long after it took over
+#: Delay after an election before the leader adds the log IDs that it has learned to the configuration.
 COMPLETE_LIST_S = 0.5
 
 
 @dataclass(slots=True)
 class MembershipChange:
-    """The one change under way. `index` is 0 until its list is appended; past `deadline` it waits no longer."""
+    """The membership change in progress.
+
+    `index` is 0 until the new configuration is appended. The change fails if it cannot be appended by `deadline`.
+    """
 
     text: str
     request: str
     waiting: list[Done]
     deadline: float
-    #: the voter that is to be added, the one whose addresses change, or the one that goes
+    #: The voter to add (`joins`), to update with new addresses (`moves`), or to remove (`goes`).
     joins: VoterInfo | None = None
     moves: VoterInfo | None = None
     goes: str = ""
     index: int = 0
-    #: the round of catching up: its goal and when it began
+    #: The target index and start time of the current catch-up round.
     goal: int = 0
     since: float = 0.0
 
     def applied_to(self, voters: tuple[VoterInfo, ...]) -> tuple[VoterInfo, ...]:
-        """The list with this change."""
-        new = self.joins or self.moves
-        others = [v for v in voters if v.node not in (self.goes, new.node if new else "")]
-        return tuple(sorted((*others, new) if new else others, key=lambda v: v.node))
+        """Return the voter list with this change applied."""
+        new_voter = self.joins or self.moves
+        unchanged_voters = [v for v in voters if v.node not in (self.goes, new_voter.node if new_voter else "")]
+        return tuple(sorted((*unchanged_voters, new_voter) if new_voter else unchanged_voters, key=lambda v: v.node))
 
 
 @dataclass(slots=True)
 class Changes:
-    """The change that runs, if any, and since when this voter leads."""
+    """The membership change in progress, if any, and the term and time at which this voter became leader."""
 
     running: MembershipChange | None = None
     led_term: int = 0
     led_since: float = 0.0
-    #: the last list that was found to name every log
+    #: The latest configuration that was found to contain every voter's log ID.
     complete: Configuration | None = None
 
     def invitation(self) -> dict[str, str]:
-        """Where the log that catches up is dialled."""
-        joins = self.running.joins if self.running is not None and not self.running.index else None
-        return {} if joins is None else {joins.node: joins.raft}
+        """Return the node ID and Raft address of the node that is catching up, if any."""
+        new_voter = self.running.joins if self.running is not None and not self.running.index else None
+        return {} if new_voter is None else {new_voter.node: new_voter.raft}
 
 
 def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done) -> None:
-    """Make `new` a voter. Its `log_id` says which log; it must answer at its raft address within the time.
+    """Add `new` as a voter. The node must have the given `log_id` and catch up at its Raft address within `timeout_s`.
 
-    Of one that votes already with that log, the addresses are brought up to date.
+    If the node is already a voter with that log ID, update its addresses.
     """
-    present, now = voter.membership.configuration, voter.clock()
+    configuration, now = voter.membership.configuration, voter.clock()
     if _repeats(voter, f"add {new.node}", request, done):
         return
     refusal = refuses(voter, f"adding {new.node}")
-    known = present.of(new.node)
-    if refusal is None and known is not None and known.log_id != new.log_id:
+    existing = configuration.of(new.node)
+    if refusal is None and existing is not None and existing.log_id != new.log_id:
         refusal = ChangeRefused(
-            f"{new.node} is a voter with another log, which its disk lost; run "
+            f"{new.node} is already a voter, but has lost the log that it was registered with; run "
             f"`ringrift-node voters remove {new.node}` first"
         )
-    double = next((v for v in present.voters if v.raft == new.raft and v.node != new.node), None)
-    if refusal is None and double is not None:
-        refusal = ChangeRefused(f"the raft address {new.raft} is that of voter {double.node}")
+    address_owner = next((v for v in configuration.voters if v.raft == new.raft and v.node != new.node), None)
+    if refusal is None and address_owner is not None:
+        refusal = ChangeRefused(f"the Raft address {new.raft} is already used by voter {address_owner.node}")
     if refusal is not None:
         done(refusal)
-    elif known == new:
-        done(present)
-    elif known is not None:
+    elif existing == new:
+        done(configuration)
+    elif existing is not None:
         voter.changes.running = MembershipChange(
             f"add {new.node}", request, [done], now + _patience_s(voter), moves=new
         )
@@ -117,16 +120,16 @@ def add(voter: Voter, new: VoterInfo, request: str, timeout_s: float, done: Done
 
 def remove(voter: Voter, node: str, request: str, done: Done) -> None:
     """Remove `node` from the voters."""
-    present, now = voter.membership.configuration, voter.clock()
+    configuration, now = voter.membership.configuration, voter.clock()
     if _repeats(voter, f"remove {node}", request, done):
         return
     refusal = refuses(voter, f"removing {node}")
-    if refusal is None and present.of(node) is None:
-        refusal = ChangeRefused(f"{node} is not a voter; {_listed(present.voters)} are")
-    if refusal is None and len(present.voters) == 1:
-        refusal = ChangeRefused(f"{node} is the last voter; a cluster without one has no leader")
+    if refusal is None and configuration.of(node) is None:
+        refusal = ChangeRefused(f"{node} is not a voter (current voters: {_listed(configuration.voters)})")
+    if refusal is None and len(configuration.voters) == 1:
+        refusal = ChangeRefused(f"cannot remove {node}: it is the last voter, and a cluster needs at least one")
     if refusal is None and node == voter.node_id:
-        refusal = NoLeader(f"{node} leads and hands over before it is removed; ask the new leader")
+        refusal = NoLeader(f"{node} must transfer leadership before it is removed; send the request to the new leader")
     if refusal is not None:
         done(refusal)
     else:
@@ -134,54 +137,60 @@ def remove(voter: Voter, node: str, request: str, done: Done) -> None:
         step(voter, now)
 
 
-def _repeats(voter: Voter, text: str, request: str, done: Done) -> bool:
-    """Whether this request is under way already, or was the last one that was carried out."""
-    change, present = voter.changes.running, voter.membership.configuration
-    if change is not None and change.text == text and (change.request == request or not request):
+def _repeats(voter: Voter, description: str, request: str, done: Done) -> bool:
+    """Deduplicate a retried request. Return True if it is in progress or was the last one to be committed."""
+    change, configuration = voter.changes.running, voter.membership.configuration
+    if change is not None and change.text == description and (change.request == request or not request):
         change.waiting.append(done)
         return True
-    if request and present.request == request and present.index <= voter.raft.commit:
-        done(present)
+    if request and configuration.request == request and configuration.index <= voter.raft.commit:
+        done(configuration)
         return True
     return False
 
 
-def refuses(voter: Voter, what: str) -> ReplicaError | None:
-    """Why this voter begins no change now."""
+def refuses(voter: Voter, action: str) -> ReplicaError | None:
+    """Return the error that prevents this voter from starting a membership change now, or None."""
     if voter.raft.role != LEADER:
         leader = voter.raft.leader_id
-        return NoLeader(f"{what} is for the leader" + (f", which is {leader}" if leader else "; nobody leads"))
+        return NoLeader(
+            f"{action} must be done by the leader" + (f", which is {leader}" if leader else "; there is no leader")
+        )
     if voter.changes.running is not None:
-        return ChangeRefused(f"one change at a time: {voter.changes.running.text} is under way; {what} waits for it")
+        return ChangeRefused(
+            f"another membership change ({voter.changes.running.text}) is in progress; "
+            f"retry {action} when that change has finished"
+        )
     return None
 
 
 def _patience_s(voter: Voter) -> float:
-    """How long a change waits for what is only a matter of time with a leader that has just been elected."""
+    """Return how long a change waits for preconditions that a newly elected leader will soon meet."""
     return 2 * voter.timing.election_min_s
 
 
 def not_yet(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> ChangeRefused | None:
-    """Why this list must not be appended now."""
+    """Return the error that prevents appending this voter list now, or None."""
     if not _own_term_committed(voter):
-        return ChangeRefused("this leader has not committed an entry of its own term yet; ask again")
+        return ChangeRefused("this leader has not committed an entry in its current term yet; retry the request")
     if not voter.membership.configuration.index or not _settled(voter):
-        return ChangeRefused("no majority has applied the last list of the voters yet; ask again")
-    silent = sorted(v.node for v in voters if not _answers(voter, v.node, now))
-    if 2 * (len(voters) - len(silent)) > len(voters):
+        return ChangeRefused("a majority has not applied the previous voter configuration yet; retry the request")
+    unreachable = sorted(v.node for v in voters if not _answers(voter, v.node, now))
+    if 2 * (len(voters) - len(unreachable)) > len(voters):
         return None
     return ChangeRefused(
-        f"of the voters that would remain ({_listed(voters)}) no majority answers: {', '.join(silent)} "
-        f"{'is' if len(silent) == 1 else 'are'} silent; start them first"
+        f"a majority of the resulting voters ({_listed(voters)}) must be reachable, but {', '.join(unreachable)} "
+        f"{'is' if len(unreachable) == 1 else 'are'} not responding; start the unreachable voters first"
     )
 
 
 def _answers(voter: Voter, peer: str, now: float) -> bool:
     if peer == voter.node_id:
         return True
-    # The library counts a voter as heard from the moment it leads, or knows the voter.
-    heard = voter.replication.heard_in.get(peer) == voter.raft.term
-    return heard and peer not in voter.replication.excluded and not _is_silent(voter, peer, now)
+    # pysyncobj initializes a peer's last response time at the election or when the peer is added, so also require a
+    # real response in this term.
+    responded_in_term = voter.replication.heard_in.get(peer) == voter.raft.term
+    return responded_in_term and peer not in voter.replication.excluded and not _is_silent(voter, peer, now)
 
 
 def _is_silent(voter: Voter, peer: str, now: float) -> bool:
@@ -193,17 +202,20 @@ def _own_term_committed(voter: Voter) -> bool:
 
 
 def _settled(voter: Voter) -> bool:
-    """Whether the list in effect is committed, and applied by a majority of itself."""
-    present = voter.membership.configuration
-    if present.index > voter.raft.commit:
+    """Return whether the current configuration is committed and a majority of its voters has applied it."""
+    configuration = voter.membership.configuration
+    if configuration.index > voter.raft.commit:
         return False
-    applied = {**voter.replication.applied_by, voter.node_id: voter.raft.applied}
-    return sum(1 for name in present.names if applied.get(name, 0) >= present.index) >= present.quorum
+    applied_indexes = {**voter.replication.applied_by, voter.node_id: voter.raft.applied}
+    return (
+        sum(1 for name in configuration.names if applied_indexes.get(name, 0) >= configuration.index)
+        >= configuration.quorum
+    )
 
 
 def step(voter: Voter, now: float) -> None:
-    """Carry the change on; add log ids that were learned to the list. Run in each turn."""
-    changes, present = voter.changes, voter.membership.configuration
+    """Advance the membership change, and add newly learned log IDs to the configuration. Call this in every turn."""
+    changes, configuration = voter.changes, voter.membership.configuration
     if voter.raft.role != LEADER:
         _abandon(voter)
         return
@@ -211,14 +223,14 @@ def step(voter: Voter, now: float) -> None:
         _abandon(voter)
         changes.led_term, changes.led_since = voter.raft.term, now
     change = changes.running
-    if change is None or not present.index:
+    if change is None or not configuration.index:
         _complete_list(voter, now)
     if change is None:
         return
     if change.index:
-        present = voter.membership.configuration
-        if _settled(voter) and present.index >= change.index:
-            _finish(voter, present)
+        configuration = voter.membership.configuration
+        if _settled(voter) and configuration.index >= change.index:
+            _finish(voter, configuration)
     elif change.joins is not None:
         _catch_up(voter, change, change.joins, now)
     else:
@@ -234,13 +246,13 @@ def _remove_or_move(voter: Voter, change: MembershipChange, now: float) -> None:
         _finish(voter, refusal)
 
 
-def _catch_up(voter: Voter, change: MembershipChange, new: VoterInfo, now: float) -> None:
-    """Rounds as in Raft: the new voter has caught up when a round took less than an election timeout."""
+def _catch_up(voter: Voter, change: MembershipChange, new_voter: VoterInfo, now: float) -> None:
+    """Track the new voter's catch-up rounds, and add it once a round takes less than an election timeout."""
     refusal: ChangeRefused | None = None
-    match = voter.raft.match_index.get(new.node, 0)
-    connected = voter.membership.log_of(new.node) == new.log_id and match > 0
-    if connected and match >= change.goal:
-        if change.goal and now - change.since <= voter.timing.election_min_s and _answers(voter, new.node, now):
+    match_index = voter.raft.match_index.get(new_voter.node, 0)
+    connected = voter.membership.log_of(new_voter.node) == new_voter.log_id and match_index > 0
+    if connected and match_index >= change.goal:
+        if change.goal and now - change.since <= voter.timing.election_min_s and _answers(voter, new_voter.node, now):
             voters = change.applied_to(voter.membership.configuration.voters)
             refusal = not_yet(voter, voters, now)
             if refusal is None:
@@ -248,12 +260,16 @@ def _catch_up(voter: Voter, change: MembershipChange, new: VoterInfo, now: float
                 return
         change.goal, change.since = voter.journal.last_index, now
     if now >= change.deadline:
-        silence = voter.membership.refused.get(new.node) or "it does not answer there"
-        reached = f"it is at entry {match} of {voter.journal.last_index}" if match else silence
-        late = ChangeRefused(
-            f"{new.node} did not catch up in time over its raft address {new.raft}: {reached}; nothing was changed"
+        connection_problem = (
+            voter.membership.refused.get(new_voter.node) or "the node is not responding at that address"
         )
-        _finish(voter, refusal or late)
+        detail = (
+            f"the node is at entry {match_index} of {voter.journal.last_index}" if match_index else connection_problem
+        )
+        timeout_error = ChangeRefused(
+            f"{new_voter.node} (Raft address {new_voter.raft}) did not catch up in time: {detail}; nothing was changed"
+        )
+        _finish(voter, refusal or timeout_error)
 
 
 def _append(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...]) -> None:
@@ -263,18 +279,18 @@ def _append(voter: Voter, change: MembershipChange, voters: tuple[VoterInfo, ...
 
 
 def _complete_list(voter: Voter, now: float) -> None:
-    """Append the list with the log ids that are known now: from then on the log says which log a voter holds."""
-    changes, present = voter.changes, voter.membership.configuration
-    if present is changes.complete:
+    """Append a configuration with the log IDs known so far, so that the Raft log records each voter's log ID."""
+    changes, configuration = voter.changes, voter.membership.configuration
+    if configuration is changes.complete:
         return
-    if present.index and all(v.log_id for v in present.voters):
-        changes.complete = present
+    if configuration.index and all(v.log_id for v in configuration.voters):
+        changes.complete = configuration
         return
     if now - changes.led_since < COMPLETE_LIST_S or not _own_term_committed(voter) or not _settled(voter):
         return
     log_of = voter.membership.log_of
-    voters = tuple(v if v.log_id else VoterInfo(v.node, v.raft, v.url, log_of(v.node)) for v in present.voters)
-    if voters != present.voters or not present.index:
+    voters = tuple(v if v.log_id else VoterInfo(v.node, v.raft, v.url, log_of(v.node)) for v in configuration.voters)
+    if voters != configuration.voters or not configuration.index:
         voter.append_voters(voters, "")
 
 
@@ -294,20 +310,20 @@ def _abandon(voter: Voter) -> None:
     if change is None:
         return
     if change.index:
-        _finish(voter, OutcomeUnknown(f"leadership moved while {change.text} was under way; ask again"))
+        _finish(voter, OutcomeUnknown(f"the leader changed while '{change.text}' was in progress; retry the request"))
     else:
-        _finish(voter, NoLeader(f"leadership moved before {change.text} began; ask again"))
+        _finish(voter, NoLeader(f"the leader changed before '{change.text}' started; retry the request"))
 
 
-def halt(voter: Voter, sentence: str) -> None:
-    """The voter stops: answer whoever waits for the change."""
+def halt(voter: Voter, reason: str) -> None:
+    """Fail the membership change in progress because the voter is stopping."""
     change = voter.changes.running
     if change is not None:
-        _finish(voter, OutcomeUnknown(f"this voter stopped: {sentence}") if change.index else Halted(sentence))
+        _finish(voter, OutcomeUnknown(f"this voter stopped: {reason}") if change.index else Halted(reason))
 
 
 def states(voter: Voter) -> list[VoterState]:
-    """The voters and whoever catches up, with what is known here of their progress (all of it at the leader)."""
+    """Return the replication progress of the voters and of any joining node. Only the leader has complete data."""
     now = voter.clock()
     return [_state_of(voter, name, now) for name in (*voter.membership.voters, *sorted(voter.membership.invited))]
 

@@ -1,4 +1,4 @@
-"""The messages between voters: tagged msgpack Structs, checked while they are decoded."""
+"""The messages that voters exchange: tagged msgpack Structs that are validated during decoding."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from statemachine.errors import Result
 
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
 Name = Annotated[str, Meta(max_length=128)]
-#: a log entry as the library keeps it: (type byte and command, index, term)
+#: A log entry as pysyncobj stores it: (type byte followed by the command, index, term).
 LogEntry = tuple[bytes, int, int]
 
-#: frames above this are refused before they are read
+#: Larger frames are rejected before they are read.
 MAX_FRAME_BYTES = 8 * 1024 * 1024
 MAX_GREETING_BYTES = 64 * 1024
 
 
 class Message(Struct, frozen=True, array_like=True):
-    """Base of all messages."""
+    """Base class for all messages."""
 
 
 class AppendEntries(Message, frozen=True, tag="append"):
-    """Leader to voter: entries after (prev_index, prev_term); empty as a heartbeat."""
+    """The leader's request to append entries after (prev_index, prev_term). A heartbeat has no entries."""
 
     term: Natural
     commit: Natural
@@ -34,10 +34,11 @@ class AppendEntries(Message, frozen=True, tag="append"):
 
 
 class AppendReply(Message, frozen=True, tag="appended"):
-    """Voter to leader. `term` is the voter's when it answered, `last_index` its log's end then.
+    """A voter's response to `AppendEntries`.
 
-    Success: everything before `next_index` matches and is on disk. Else: start again at `next_index`.
-    `applied` is how far its machine stood then.
+    On success, all entries before `next_index` match the leader's log and are on disk. On failure, the leader should
+    retry from `next_index`. `term`, `last_index` and `applied` are the voter's current term, last log index and last
+    applied index at the time of the response.
     """
 
     term: Natural
@@ -58,7 +59,7 @@ class Vote(Message, frozen=True, tag="vote"):
 
 
 class PreVote(Message, frozen=True, tag="prevote?"):
-    """Would you vote for me in `term`? Changes nothing at either side."""
+    """Asks whether the recipient would vote for the sender in `term`, without changing the term or vote of either."""
 
     round: Natural
     term: Natural
@@ -73,13 +74,13 @@ class PreVoteReply(Message, frozen=True, tag="prevote"):
 
 
 class TimeoutNow(Message, frozen=True, tag="timeout"):
-    """Leader to the voter it hands over to: start an election at once."""
+    """The leader's request that the target of a leadership transfer start an election immediately."""
 
     term: Natural
 
 
 class OfferSnapshot(Message, frozen=True, tag="snapshot"):
-    """Leader to a voter whose next entry is compacted: fetch this file."""
+    """The leader's offer of a snapshot file to a voter whose next entry has been compacted."""
 
     term: Natural
     index: Natural
@@ -95,7 +96,7 @@ class FetchPart(Message, frozen=True, tag="part?"):
 
 
 class SnapshotPart(Message, frozen=True, tag="part"):
-    """A piece of a snapshot file; empty data means it is not here."""
+    """A chunk of a snapshot file. Empty `data` means that the sender cannot provide the file."""
 
     index: Natural
     snapshot_term: Natural
@@ -104,13 +105,13 @@ class SnapshotPart(Message, frozen=True, tag="part"):
 
 
 class ForwardProposals(Message, frozen=True, tag="forward"):
-    """A voter's proposals for the leader: (number, commands, milliseconds the caller still waits)."""
+    """Proposals that a voter forwards to the leader, each as (number, commands, remaining timeout in milliseconds)."""
 
     items: list[tuple[Natural, list[bytes], Natural]]
 
 
 class ForwardResult(Message, frozen=True):
-    """What came of one forwarded proposal; a refusal means certainly not proposed."""
+    """The result of one forwarded proposal. Any `refusal` except "unknown" means that it was not committed."""
 
     number: Natural
     index: Natural
@@ -125,19 +126,20 @@ class Forwarded(Message, frozen=True, tag="forwarded"):
 
 
 class HandOver(Message, frozen=True, tag="handover"):
-    """A voter asks the leader to hand leadership over (to `target`, or to whom it likes)."""
+    """Asks the leader to transfer leadership to `target`, or to any voter if `target` is empty."""
 
     target: Name
 
 
 class Ping(Message, frozen=True, tag="ping"):
-    """Keeps the connection open."""
+    """A keepalive message."""
 
 
 class Hello(Message, frozen=True, tag="hello"):
-    """Who opens a connection. `log_id` names this log since its first start; `admitted`: it may vote.
+    """The first handshake message, which identifies the sender.
 
-    `voters` is the list it counts by, from the entry at `configured` on (0: the list a cluster begins with).
+    `log_id` identifies the sender's Raft log, and `admitted` is whether the sender may vote. `voters` is the sender's
+    current configuration, and `configured` is the log index of that configuration (0 for the initial voter list).
     """
 
     protocol: Natural
@@ -151,13 +153,13 @@ class Hello(Message, frozen=True, tag="hello"):
 
 
 class Proof(Message, frozen=True, tag="proof"):
-    """HMAC-SHA256 over both greetings with the cluster's secret; empty without one."""
+    """An HMAC-SHA256 over both `Hello` messages, keyed with the cluster secret. Empty if there is no secret."""
 
     mac: Annotated[bytes, Meta(max_length=64)]
 
 
 class Welcome(Message, frozen=True, tag="welcome"):
-    """Empty: accepted. Else the reason and a sentence."""
+    """The response to a `Hello`. Both fields are empty on acceptance, or give a reason code and an explanation."""
 
     reason: Name
     detail: Annotated[str, Meta(max_length=1024)]
@@ -192,10 +194,10 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes | bytearray) -> Raft:
-    """Decode a message between voters that know each other; raises msgspec.MsgspecError."""
+    """Decode a message received after the handshake. Raises msgspec.MsgspecError."""
     return _raft.decode(data)
 
 
 def decode_greeting(data: bytes) -> Greeting:
-    """Decode a message of the handshake; raises msgspec.MsgspecError."""
+    """Decode a handshake message. Raises msgspec.MsgspecError."""
     return _greeting.decode(data)

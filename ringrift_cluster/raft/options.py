@@ -1,4 +1,4 @@
-"""Times, limits and identity of a voter."""
+"""The timing, limits and identity of a voter."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ MEBIBYTE = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class RaftTiming:
-    """Raft's times in seconds; `WIDE` has those for voters that are far apart."""
+    """Raft timeouts and intervals in seconds. `WIDE` has the values for voters on a high-latency network."""
 
     heartbeat_s: float = 0.1
     election_min_s: float = 0.5
     election_max_s: float = 1.0
-    #: after the leader's connection broke, an election is tried within this range
+    #: Range of the shortened election timeout that applies after the connection to the leader is lost.
     hint_min_s: float = 0.05
     hint_max_s: float = 0.25
-    #: a proposal waits this long for a leader to appear before it is refused
+    #: How long a proposal waits for a leader before it is rejected.
     leader_wait_s: float = 3.0
-    #: an idle leader moves the cluster clock this often
+    #: Interval at which an idle leader advances the cluster clock.
     clock_s: float = 1.0
-    #: a fresh read wants contact with the leader within this time
+    #: Maximum time since the last contact with the leader for a read with `fresh` consistency.
     fresh_s: float = 2.0
-    #: a barrier read gives up after this time
+    #: Timeout for the barrier entry of a linearizable read.
     barrier_s: float = 5.0
 
 
@@ -35,49 +35,51 @@ WIDE = RaftTiming(heartbeat_s=0.2, election_min_s=1.5, election_max_s=3.0)
 
 @dataclass(frozen=True, slots=True)
 class RaftLimits:
-    """Bounds of queues, entries and what is kept."""
+    """Size limits for queues, log entries and retained data."""
 
-    #: proposals waiting for their entry, and their bytes; beyond it callers are told to come back
+    #: Maximum number and total size of queued proposals. Further proposals are rejected with `Busy`.
     queue: int = 8192
     queue_bytes: int = 32 * MEBIBYTE
     commands_per_entry: int = 512
-    #: entries proposed and not yet committed, their commands and bytes
+    #: Maximum number of uncommitted entries, and of the commands and bytes in them.
     in_flight: int = 256
     in_flight_commands: int = 4096
     in_flight_bytes: int = 16 * MEBIBYTE
-    #: a snapshot is taken after so many applied entries or journal bytes; a node has its setting in place of the first
+    #: A snapshot is taken after this many entries or bytes have been applied. A node overrides the entry count with its
+    #: own setting.
     snapshot_entries: int = 10_000
     snapshot_bytes: int = 64 * MEBIBYTE
-    #: entries kept behind the snapshot, so that a voter that was away rarely needs one
+    #: Entries and bytes retained before the snapshot, so that a briefly disconnected voter rarely needs a snapshot.
     tail_entries: int = 5_000
     tail_bytes: int = 32 * MEBIBYTE
-    #: while a voter fetches a snapshot the entries after it are kept, as long as all of them have no more bytes
+    #: While a voter fetches a snapshot, the entries after it are retained unless the log exceeds this size.
     fetched_tail_bytes: int = 256 * MEBIBYTE
-    #: applied entries kept for followers
+    #: Maximum number and total size of the applied entries buffered for followers.
     window_entries: int = 50_000
     window_bytes: int = 64 * MEBIBYTE
-    #: one part of a snapshot on the wire
+    #: Chunk size for snapshot transfers.
     part_bytes: int = 256 * 1024
-    #: outbound bytes a peer may leave unread before its connection is closed
+    #: A connection is closed if more than this many bytes are waiting to be sent to the peer.
     outbound_bytes: int = 16 * MEBIBYTE
-    #: free space below which this voter takes no more commands and hands leadership over
+    #: Minimum free disk space. Below it, a leader rejects commands and transfers leadership.
     disk_floor_bytes: int = 64 * MEBIBYTE
 
     @classmethod
     def for_snapshots(cls, every_entries: int) -> RaftLimits:
-        """The usual bounds with a snapshot after so many entries, and half as many kept behind it."""
+        """Return the default limits with a snapshot every `every_entries` entries, and half that many retained."""
         return cls(snapshot_entries=every_entries, tail_entries=every_entries // 2)
 
 
 @dataclass(frozen=True, slots=True)
 class VoterConfig:
-    """Who this voter is and where it lives.
+    """The identity, addresses and settings of a voter.
 
-    `voters` maps the node id of every voter that the cluster begins with to its raft address `host:port`, this
-    one included, and `urls` to its HTTP address. Once the log has a list of voters they are ignored. Both
-    are empty for a node that joins (`bind` is then needed). `elsewhere` is where voters are looked for that do not
-    answer at the raft address in the log: they may have moved. `secret` is the cluster's shared secret of the
-    challenge-response between voters.
+    `voters` maps the node ID of each initial voter, including this one, to its Raft address (`host:port`), and `urls`
+    maps it to its HTTP address. Both are ignored once the log contains a configuration. Both are empty for a joining
+    node, which must set `bind`.
+
+    `elsewhere` contains fallback addresses for voters that may have moved and do not respond at the Raft address in the
+    log. `secret` is the cluster's shared secret for challenge-response authentication between voters.
     """
 
     node_id: str
@@ -85,13 +87,13 @@ class VoterConfig:
     data_dir: Path
     urls: Mapping[str, str] = field(default_factory=dict)
     elsewhere: Mapping[str, str] = field(default_factory=dict)
-    #: address to listen on; None means the one in `voters`
+    #: Address to listen on. Default: this voter's address in `voters`.
     bind: str | None = None
     secret: bytes | None = None
-    #: the present contexts of mutual TLS between voters, on the side that was dialled and on the one that dials
+    #: Functions that return the current mutual TLS contexts for incoming and outgoing connections.
     server_tls: Callable[[], ssl.SSLContext] | None = None
     client_tls: Callable[[], ssl.SSLContext] | None = None
-    #: links without TLS are made and taken too
+    #: Also open and accept connections without TLS.
     clear_too: bool = False
     timing: RaftTiming = field(default_factory=RaftTiming)
     limits: RaftLimits = field(default_factory=RaftLimits)
@@ -100,4 +102,4 @@ class VoterConfig:
         if self.voters and self.node_id not in self.voters:
             raise ValueError(f"{self.node_id} is not among the voters {', '.join(sorted(self.voters))}")
         if not self.voters and self.bind is None:
-            raise ValueError(f"{self.node_id} joins a cluster and needs an address to listen on")
+            raise ValueError(f"{self.node_id} is joining a cluster and needs an address to listen on")

@@ -1,8 +1,9 @@
-"""PreVote: a voter asks whether it would win before it starts an election.
+"""The Raft pre-vote phase: a voter checks that it could win an election before it starts one.
 
-pysyncobj starts one whenever its deadline passes, so a voter that was paused or cut off deposes a healthy leader when
-it returns. Here a passed deadline starts a round of `PreVote`, and only a majority of grants lets the library see the
-deadline. A voter refuses while it hears its leader. An election that the leader ordered (`timeout_now`) asks nobody.
+pysyncobj starts an election whenever its election timeout expires, so a voter that was paused or partitioned would
+depose a healthy leader when it returns. Here, an expired timeout starts a round of `PreVote` requests instead, and
+pysyncobj sees the timeout only after a majority has granted them. A voter denies pre-votes while it receives heartbeats
+from its leader. An election that the leader requested (`timeout_now`) skips the pre-vote phase.
 """
 
 from __future__ import annotations
@@ -21,45 +22,45 @@ _NEVER = float("-inf")
 
 @dataclass(slots=True)
 class Election:
-    """The rounds of one voter, and when it heard its leader."""
+    """The pre-vote state of one voter, and the time of its last contact with the leader."""
 
     round: int = 0
-    #: the term that the round is about
+    #: The term for which this round requests pre-votes.
     asked_for: int = 0
-    #: the round still counts grants
+    #: Whether the round is still collecting pre-votes.
     open: bool = False
     grants: set[str] = field(default_factory=set)
-    #: a majority granted the next election
+    #: Whether a majority has granted its pre-vote for the next election.
     granted: bool = False
-    #: the term in which the leader ordered one
+    #: The term in which the leader sent `TimeoutNow`.
     ordered_in: int | None = None
-    #: when the leader was last heard here
+    #: When this voter last received a message from the leader.
     heard_at: float = _NEVER
-    #: the leader was silent for too long; the library goes on naming it until an election
+    #: Whether contact with the leader has been lost. pysyncobj still reports the old leader until an election.
     leader_missed: bool = False
 
 
 def leader_of(voter: Voter) -> str | None:
-    """Who leads, unless it was silent for a whole election timeout."""
+    """Return the leader's node ID, or None if there is no leader or this voter has lost contact with it."""
     return None if voter.election.leader_missed and voter.raft.role != LEADER else voter.raft.leader_id
 
 
 def heard_leader(voter: Voter) -> None:
-    """A leader of the present term sent something: an open round is pointless."""
+    """Record a message from the current leader, and cancel any open pre-vote round."""
     election = voter.election
     election.heard_at = voter.clock()
     election.leader_missed = election.open = election.granted = False
 
 
 def lost_leader(voter: Voter) -> None:
-    """The leader's connection broke: forget that it was heard and try soon."""
+    """Handle a lost connection to the leader by clearing the last contact time and shortening the election timeout."""
     voter.election.heard_at = _NEVER
     voter.election.leader_missed = True
     voter.raft.deadline = min(voter.raft.deadline, _from_now(voter, voter.timing.hint_min_s, voter.timing.hint_max_s))
 
 
 def postpone(voter: Voter) -> None:
-    """Set the next election deadline."""
+    """Reset the randomized election timeout."""
     voter.raft.deadline = _from_now(voter, voter.timing.election_min_s, voter.timing.election_max_s)
 
 
@@ -68,7 +69,10 @@ def _from_now(voter: Voter, min_s: float, max_s: float) -> float:
 
 
 def may_begin(voter: Voter, now: float) -> bool:
-    """Whether the library may begin an election in the next tick; asks the others when its deadline has passed."""
+    """Return whether pysyncobj may start an election in the next tick.
+
+    If the election timeout has expired and the election is not yet approved, start a pre-vote round.
+    """
     election, raft, membership = voter.election, voter.raft, voter.membership
     if raft.role == LEADER or raft.deadline >= now:
         return False
@@ -77,7 +81,7 @@ def may_begin(voter: Voter, now: float) -> bool:
         election.granted = False
         postpone(voter)
         return False
-    # The leader that ordered an election goes on sending heartbeats; they do not take it back.
+    # A leader keeps sending heartbeats after `TimeoutNow`. Those heartbeats do not cancel the requested election.
     granted = election.granted and election.asked_for == raft.term + 1
     if granted or election.ordered_in == raft.term or membership.quorum == 1:
         election.granted = election.open = False
@@ -90,38 +94,39 @@ def may_begin(voter: Voter, now: float) -> bool:
     election.granted = False
     election.open = True
     election.grants = {voter.node_id}
-    question = PreVote(election.round, election.asked_for, voter.journal.last_index, voter.journal.last_term)
-    for other in membership.others:
-        voter.links.send(other, question)
+    request = PreVote(election.round, election.asked_for, voter.journal.last_index, voter.journal.last_term)
+    for peer in membership.others:
+        voter.links.send(peer, request)
     return False
 
 
 def may_campaign(voter: Voter) -> bool:
-    """Whether this log may be elected, and anybody is there to ask."""
+    """Return whether this voter is eligible for election and either is the only voter or has a connected peer."""
     return voter.membership.admitted and (not voter.membership.others or bool(voter.connected_peers))
 
 
-def on_question(voter: Voter, sender: str, question: PreVote) -> None:
+def on_question(voter: Voter, sender: str, request: PreVote) -> None:
     granted = (
         voter.membership.may_vote
-        and question.term > voter.raft.term
-        and (question.last_term, question.last_index) >= (voter.journal.last_term, voter.journal.last_index)
+        and request.term > voter.raft.term
+        and (request.last_term, request.last_index) >= (voter.journal.last_term, voter.journal.last_index)
         and not _hears_leader(voter)
     )
-    voter.links.send(sender, PreVoteReply(round=question.round, term=voter.raft.term, granted=granted))
+    voter.links.send(sender, PreVoteReply(round=request.round, term=voter.raft.term, granted=granted))
 
 
 def on_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
-    """Count a grant; on a majority the deadline passes at the next tick.
+    """Count a granted pre-vote. With a majority, make the election timeout expire at the next tick.
 
-    A grant is for one term: who has voted for another candidate in it since must not depose that one.
+    A pre-vote is valid for one term only. If this voter has since voted for another candidate in that term, it must not
+    depose that candidate.
     """
     election, membership = voter.election, voter.membership
-    current = election.open and reply.round == election.round and election.asked_for == voter.raft.term + 1
-    if not current or not reply.granted:
+    is_current_round = election.open and reply.round == election.round and election.asked_for == voter.raft.term + 1
+    if not is_current_round or not reply.granted:
         return
     election.grants.add(sender)
-    # Counted by the present list: it may have changed since the question went out.
+    # Count against the current configuration, which may have changed since the request was sent.
     if len(election.grants.intersection(membership.voters)) >= membership.quorum:
         election.open = False
         election.granted = True
@@ -129,9 +134,9 @@ def on_reply(voter: Voter, sender: str, reply: PreVoteReply) -> None:
 
 
 def _hears_leader(voter: Voter) -> bool:
-    since = voter.clock() - voter.timing.election_min_s
+    cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
-        return leader_of(voter) is not None and voter.election.heard_at > since
+        return leader_of(voter) is not None and voter.election.heard_at > cutoff
     others = voter.membership.others
-    answered = sum(1 for peer, at in voter.raft.answered_at.items() if at > since and peer in others)
-    return answered + 1 >= voter.membership.quorum
+    response_count = sum(1 for peer, at in voter.raft.answered_at.items() if at > cutoff and peer in others)
+    return response_count + 1 >= voter.membership.quorum

@@ -1,7 +1,8 @@
-"""From a caller's commands to a log entry and back: queue, group commit, forwarding, outcomes.
+"""Turns callers' commands into log entries and returns their results: queueing, group commit and forwarding.
 
-Every proposal ends in exactly one call of `done`: with where it was committed and its results, or with
-an answer that says whether it may still take effect. All that waits in one turn becomes one entry.
+Each proposal's `done` callback is called exactly once, either with the log position and results of the commands or with
+an error that indicates whether they may still take effect. Proposals that are queued in the same turn are combined into
+one entry.
 
     queued -> proposed (leader)  -> Proposed | OutcomeUnknown | queued again (certainly not committed)
            -> forwarded (others) -> Proposed | OutcomeUnknown | Busy | queued again (not the leader)
@@ -39,19 +40,19 @@ from statemachine.errors import Result
 from statemachine.replica import Busy, Halted, NoLeader, OutcomeUnknown, Proposed, ReplicaError, TooLarge
 
 Outcome = Proposed | ReplicaError
-#: bytes of an entry for its own fields and lengths
+#: Bytes reserved in each entry for its header fields and length prefixes.
 _ENTRY_OVERHEAD = 1024
 _PER_COMMAND = 8
-#: the longest a forwarded proposal is kept
+#: Maximum timeout of a forwarded proposal.
 _PATIENCE_S = 300.0
-#: commands of one forward message
+#: A `ForwardProposals` message takes no further proposals once it has reached this size.
 _FORWARD_BYTES = 2 << 20
-#: where the numbers of forwarded proposals may begin; half of what a message holds
+#: Upper bound for the random initial sequence number of forwarded proposals: half of the range that a message allows.
 _FIRST_NUMBERS = 2**61
 
 
 class Proposal(Struct, eq=False):
-    """Commands of one caller, kept together in one entry. `deadline` is on the node's clock."""
+    """One caller's commands, which are committed together in one entry. `deadline` uses the node's monotonic clock."""
 
     commands: Sequence[bytes]
     deadline: float
@@ -68,7 +69,7 @@ class Proposal(Struct, eq=False):
 
 @dataclass(slots=True)
 class NewEntry:
-    """An entry of this leader, until it is applied: its bytes, its decoded value, and whose commands are in it."""
+    """An entry that this leader created and has not applied yet, with its encoded and decoded forms and proposals."""
 
     term: int
     data: bytes
@@ -77,7 +78,7 @@ class NewEntry:
 
 
 class Proposals:
-    """What callers of this voter (and of voters that forward to it) wait for."""
+    """The pending proposals of this voter's callers and of the voters that forward to it."""
 
     def __init__(
         self,
@@ -87,35 +88,36 @@ class Proposals:
         send: Callable[[str, Message], None],
         salt: int,
     ):
-        """`salt` is random, and another one at each start of the voter."""
+        """Initialize an empty queue. `salt` must be a new random number each time the voter starts."""
         self._limits = limits
         self._timing = timing
         self._counters = counters
         self._send = send
         self._queue: deque[Proposal] = deque()
         self._queue_bytes = 0
-        #: entries that are appended and not applied, by index
+        #: Entries that have been appended but not applied, by index.
         self._in_flight: dict[int, NewEntry] = {}
         self._in_flight_bytes = 0
         self._in_flight_commands = 0
-        #: what the leader is asked for, by number: the leader and the proposal
+        #: Forwarded proposals by sequence number, each with the leader that it was sent to.
         self._forwarded: dict[int, tuple[str, Proposal]] = {}
-        # Not from 0: the leader may still answer what this voter's last process forwarded, under that one's numbers.
+        # Start at a random number, because the leader may still respond to proposals forwarded before this voter
+        # restarted.
         self._last_number = salt % _FIRST_NUMBERS
-        #: results for the voters that forwarded to this one
+        #: Unsent results for the voters that forwarded proposals to this voter.
         self._answers: dict[str, list[ForwardResult]] = {}
         self._clock_term = 0
         self._clock_started_at = 0.0
         self._stamped_at = 0.0
-        #: why this voter takes no commands at present, as a sentence
+        #: The reason why this voter currently rejects commands, or None.
         self.closed: str | None = None
-        #: proposals wait while leadership is transferred
+        #: Whether proposals are paused for a leadership transfer.
         self.held = False
 
-    # In
+    # Submitting proposals
 
     def submit(self, commands: Sequence[bytes], now: float, timeout_s: float, done: Callable[[Outcome], None]) -> None:
-        """Queue commands, or answer at once why not. An empty sequence is a barrier."""
+        """Queue the commands, or reject them immediately through `done`. An empty sequence is a read barrier."""
         size = _ENTRY_OVERHEAD + sum(map(len, commands)) + _PER_COMMAND * len(commands)
         proposal = Proposal(commands, now + timeout_s, done, now, size)
         refusal = self._refusal(proposal)
@@ -131,29 +133,30 @@ class Proposals:
             largest = max(map(len, proposal.commands), default=0)
             if largest > MAX_COMMAND_BYTES:
                 return TooLarge(
-                    f"the command has {largest} bytes, the limit is {MAX_COMMAND_BYTES}; "
+                    f"the command is {largest} bytes, which exceeds the limit of {MAX_COMMAND_BYTES}; "
                     "put large content in an artifact"
                 )
         if proposal.size_bytes > MAX_ENTRY_BYTES or len(proposal.commands) > self._limits.commands_per_entry:
             return TooLarge(
-                f"{len(proposal.commands)} commands with {proposal.size_bytes} bytes are more than one entry "
-                f"holds ({self._limits.commands_per_entry} commands, {MAX_ENTRY_BYTES} bytes); send fewer at once"
+                f"the proposal (commands: {len(proposal.commands)}, bytes: {proposal.size_bytes}) exceeds the limit "
+                f"for one log entry (commands: {self._limits.commands_per_entry}, bytes: {MAX_ENTRY_BYTES}); "
+                "send fewer commands per request"
             )
         if self.closed is not None:
             return Busy(self.closed)
         full = len(self._queue) >= self._limits.queue
         if full or self._queue_bytes + proposal.size_bytes > self._limits.queue_bytes:
-            return Busy(f"{len(self._queue)} proposals are waiting; come back in a moment")
+            return Busy(f"the proposal queue is full (queued: {len(self._queue)}); retry shortly")
         return None
 
-    # As the leader
+    # Creating entries on the leader
 
     def next_entry(self, term: int, now: float, level: int, *, idle: bool) -> NewEntry | None:
-        """An entry of what waits, for the log. Tell `appended` where it is.
+        """Build the next log entry from queued proposals, if any. The caller must pass its index to `appended`.
 
-        `level` is the cluster's feature level; `idle` says that nothing is uncommitted. An idle leader moves the
-        cluster clock with an empty entry, unless it takes no commands: no node should be declared dead because its
-        heartbeats are refused.
+        `level` is the cluster's feature level, and `idle` means that all entries are committed. An idle leader advances
+        the cluster clock with an empty entry, unless it is rejecting commands: a node must not be declared dead because
+        its heartbeats are rejected.
         """
         if self.held:
             return None
@@ -174,7 +177,10 @@ class Proposals:
         )
 
     def _next_group(self, now: float, level: int) -> tuple[list[Proposal], list[Command]]:
-        """As many proposals as one entry holds, and their decoded commands. Refuses what the log must not have."""
+        """Dequeue as many proposals as fit in one entry, and return them with their decoded commands.
+
+        Expired and invalid proposals are rejected.
+        """
         group: list[Proposal] = []
         commands: list[Command] = []
         size = _ENTRY_OVERHEAD
@@ -186,9 +192,9 @@ class Proposals:
                 break
             self._leave_queue()
             if proposal.deadline <= now:
-                proposal.end(NoLeader("the proposal waited longer than its caller did"))
+                proposal.end(NoLeader("the proposal timed out in the queue"))
                 continue
-            # An entry that cannot be decoded stops every voter, so the leader looks before it appends.
+            # An entry that cannot be decoded would stop every voter, so the leader decodes commands before appending.
             try:
                 decoded = [c.command if isinstance(c, CheckedCommand) else decode_command(c) for c in proposal.commands]
             except msgspec.MsgspecError as error:
@@ -208,30 +214,31 @@ class Proposals:
         return NewEntry(term, data, Entry(ENTRY_FORMAT, term, elapsed_ms, commands), group)
 
     def stamp(self, term: int, now: float) -> int:
-        """The leader's clock for an entry: milliseconds since its first one of the term."""
+        """Return the timestamp for an entry: the milliseconds since this leader's first entry of the term."""
         if self._clock_term != term:
             self._clock_term, self._clock_started_at = term, now
         self._stamped_at = now
         return int((now - self._clock_started_at) * 1000)
 
     def appended(self, index: int, entry: NewEntry) -> None:
-        """The entry is in the log at `index`."""
+        """Record that the entry was appended to the log at `index`."""
         if index in self._in_flight:
-            # This voter led before, and its entry from then left its log. Another log may hold it still.
+            # An entry from an earlier term of this leader was removed from its log, but another voter may still have
+            # it.
             for proposal in self._take_out(index).proposals:
                 proposal.end(
-                    OutcomeUnknown("leadership moved while the entry was under way; repeat it under the same id")
+                    OutcomeUnknown("the leader changed while the entry was being replicated; retry with the same ID")
                 )
         self._in_flight[index] = entry
         self._in_flight_bytes += len(entry.data)
         self._in_flight_commands += len(entry.decoded.commands)
 
     def decoded(self, index: int, term: int) -> Entry | None:
-        """The entry at `index` when this voter proposed it: a leader appends one at an index in its term."""
+        """Return the decoded entry at `index` if this voter proposed it. An index and a term identify an entry."""
         entry = self._in_flight.get(index)
         return entry.decoded if entry is not None and entry.term == term else None
 
-    # As another voter
+    # Forwarding to the leader
 
     def _leave_queue(self) -> Proposal:
         proposal = self._queue.popleft()
@@ -239,47 +246,47 @@ class Proposals:
         return proposal
 
     def forward(self, leader: str, now: float) -> None:
-        """Send what waits to the leader."""
+        """Forward the queued proposals to the leader."""
         while self._queue:
             items: list[tuple[int, list[bytes], int]] = []
             size = 0
             while self._queue and size < _FORWARD_BYTES:
                 proposal = self._leave_queue()
-                left_ms = int((proposal.deadline - now) * 1000)
-                if left_ms <= 0:
-                    proposal.end(NoLeader("the proposal waited longer than its caller did"))
+                remaining_ms = int((proposal.deadline - now) * 1000)
+                if remaining_ms <= 0:
+                    proposal.end(NoLeader("the proposal timed out in the queue"))
                     continue
                 self._last_number += 1
                 self._forwarded[self._last_number] = (leader, proposal)
-                items.append((self._last_number, [bytes(c) for c in proposal.commands], left_ms))
+                items.append((self._last_number, [bytes(c) for c in proposal.commands], remaining_ms))
                 size += proposal.size_bytes
             if items:
                 self._send(leader, ForwardProposals(items))
 
     def expire(self, now: float) -> None:
-        """End what waited too long. Linear in what waits; call it some times a second."""
-        waiting, self._queue = self._queue, deque()
-        patience = float("inf") if self.held else self._timing.leader_wait_s
-        for proposal in waiting:
-            if proposal.deadline <= now or now - proposal.queued_at > patience:
+        """Fail the proposals that have timed out. This is a linear scan, so call it only a few times per second."""
+        queued_proposals, self._queue = self._queue, deque()
+        max_wait_s = float("inf") if self.held else self._timing.leader_wait_s
+        for proposal in queued_proposals:
+            if proposal.deadline <= now or now - proposal.queued_at > max_wait_s:
                 self._queue_bytes -= proposal.size_bytes
                 proposal.end(NoLeader("no leader could be reached; nothing was proposed"))
             else:
                 self._queue.append(proposal)
-        unknown = OutcomeUnknown("no answer in time; the commands may or may not take effect")
+        timeout_error = OutcomeUnknown("the proposal timed out; its commands may or may not take effect")
         for entry in self._in_flight.values():
             for proposal in entry.proposals:
                 if proposal.deadline <= now:
-                    proposal.end(unknown)
+                    proposal.end(timeout_error)
         for number, (_, proposal) in list(self._forwarded.items()):
             if proposal.deadline <= now:
                 del self._forwarded[number]
-                proposal.end(unknown)
+                proposal.end(timeout_error)
 
     # Outcomes
 
     def applied(self, index: int, term: int, results: Sequence[Result]) -> None:
-        """An entry was applied here: answer whoever waits for it."""
+        """Complete the proposals that are waiting for the entry that was just applied at `index`."""
         if index not in self._in_flight:
             return
         entry = self._take_out(index)
@@ -293,15 +300,19 @@ class Proposals:
             start = end
 
     def replaced(self, applied: int) -> None:
-        """Everything up to `applied` is: what was proposed there and is still in flight was replaced."""
+        """Requeue the proposals still in flight at or below `applied`, because other entries have replaced theirs."""
         for index in [i for i in self._in_flight if i <= applied]:
             self._requeue(self._take_out(index))
 
     def skipped(self, applied: int) -> None:
-        """A snapshot took the place of these entries: whether they are in it cannot be told."""
+        """Fail the proposals in flight at or below `applied`, because an installed snapshot may or may not include
+        them.
+        """
         for index in [i for i in self._in_flight if i <= applied]:
             for proposal in self._take_out(index).proposals:
-                proposal.end(OutcomeUnknown("a snapshot passed the entry; repeat it under the same id"))
+                proposal.end(
+                    OutcomeUnknown("an installed snapshot may or may not include the entry; retry with the same ID")
+                )
 
     def _take_out(self, index: int) -> NewEntry:
         entry = self._in_flight.pop(index)
@@ -310,41 +321,41 @@ class Proposals:
         return entry
 
     def _requeue(self, entry: NewEntry) -> None:
-        # Another leader's entry is committed in its place, so this one never will be: it is safe to repeat.
+        # Another leader's entry was committed at this index, so this entry never will be and is safe to retry.
         for proposal in reversed(entry.proposals):
             if not proposal.ended:
                 self._queue.appendleft(proposal)
                 self._queue_bytes += proposal.size_bytes
 
     def peer_lost(self, peer: str) -> None:
-        """The connection to a voter broke: what was forwarded there has an unknown outcome."""
+        """Fail the proposals that were forwarded to a disconnected voter, because their outcome is unknown."""
         self._answers.pop(peer, None)
         for number, (leader, proposal) in list(self._forwarded.items()):
             if leader == peer:
                 del self._forwarded[number]
-                proposal.end(OutcomeUnknown(f"the connection to {peer} broke before it answered"))
+                proposal.end(OutcomeUnknown(f"the connection to {peer} was lost before it responded"))
 
-    def halt(self, sentence: str) -> None:
-        """This voter stops: nothing waits any longer."""
+    def halt(self, reason: str) -> None:
+        """Fail all pending proposals because this voter is stopping."""
         for proposal in self._queue:
-            proposal.end(Halted(sentence))
-        unknown = OutcomeUnknown(f"this voter stopped before the answer: {sentence}")
+            proposal.end(Halted(reason))
+        error = OutcomeUnknown(f"this voter stopped before the outcome was known: {reason}")
         for entry in self._in_flight.values():
             for proposal in entry.proposals:
-                proposal.end(unknown)
+                proposal.end(error)
         for _, proposal in self._forwarded.values():
-            proposal.end(unknown)
+            proposal.end(error)
         self._queue.clear()
         self._in_flight.clear()
         self._forwarded.clear()
 
-    # Forwarded by others
+    # Proposals forwarded by other voters
 
     def take_forward(self, peer: str, forward: ForwardProposals, now: float, *, leading: bool) -> None:
-        """Queue another voter's proposals as the leader; otherwise answer that nothing was proposed."""
-        for number, commands, left_ms in forward.items:
+        """Queue another voter's proposals if this voter is the leader, or reject them with `not_leader`."""
+        for number, commands, remaining_ms in forward.items:
             if leading:
-                self.submit(commands, now, min(left_ms / 1000, _PATIENCE_S), self._answerer(peer, number))
+                self.submit(commands, now, min(remaining_ms / 1000, _PATIENCE_S), self._answerer(peer, number))
             else:
                 self._answer(peer, ForwardResult(number, 0, 0, [], "not_leader"))
 
@@ -364,11 +375,11 @@ class Proposals:
 
     @property
     def owes_answers(self) -> bool:
-        """Whether `send_answers` has something to tell."""
+        """Whether there are results for `send_answers` to send."""
         return bool(self._answers)
 
     def send_answers(self) -> None:
-        """Tell forwarding voters what came of their proposals."""
+        """Send the results of forwarded proposals to the voters that forwarded them."""
         answers, self._answers = self._answers, {}
         for peer, results in answers.items():
             self._send(peer, Forwarded(results))
@@ -389,11 +400,11 @@ class Proposals:
 
     @property
     def waiting(self) -> bool:
-        """Whether proposals wait for a leader or for room."""
+        """Whether any proposals are queued, waiting for a leader or for in-flight capacity."""
         return bool(self._queue)
 
 
-#: how the leader tells another voter why nothing was committed; released voters know these words alone
+#: The error codes that the leader sends to a forwarding voter. Released versions understand only these codes.
 _REFUSALS: dict[type[ReplicaError], str] = {
     NoLeader: "no_leader",
     Halted: "no_leader",
@@ -403,26 +414,33 @@ _REFUSALS: dict[type[ReplicaError], str] = {
 }
 _ERRORS = {word: error for error, word in _REFUSALS.items()}
 
-#: commands that carry another one, the one that consensus alone appends, and the one by which a node begins
+#: Command types that always need checking: wrappers around other commands, `ConfigureVoters` (which only the Raft layer
+#: may append) and `JoinPeer` (which registers a node).
 _LOOKED_AT = frozenset({Once, Signed, ConfigureVoters, JoinPeer})
 
 
 def _not_allowed(commands: Sequence[Command], level: int) -> str | None:
-    """Why these commands may not enter the log of a cluster at this feature level, or None."""
+    """Return why these commands may not be appended to the log at this feature level, or None if they may."""
     for command in commands:
-        kind = type(command)
-        if kind not in _LOOKED_AT and kind not in FEATURE_LEVELS:
+        command_type = type(command)
+        if command_type not in _LOOKED_AT and command_type not in FEATURE_LEVELS:
             continue
-        needed = level_of(command)
-        if needed > level:
-            # A member of an older release could not read the entry.
+        required_level = level_of(command)
+        if required_level > level:
+            # A node that runs an older release could not read the entry.
             name = kind_of(command)
-            return f"the command {name} needs feature level {needed} and the cluster is at {level}; raise it first"
+            return (
+                f"the command {name} requires feature level {required_level}, but the cluster is at level {level}; "
+                "raise the feature level first"
+            )
         effect = effect_of(command)
         if isinstance(effect, JoinPeer) and effect.facts.release and effect.facts.feature_level < level:
-            # It could not read the log, so it would never start what it is given.
-            supports = f"release {effect.facts.release} supports {effect.facts.feature_level}"
-            return f"the cluster is at feature level {level} and {supports}; install the newer release on {effect.peer}"
+            # The node could not read the Raft log, so it would never start the jobs assigned to it.
+            release_limit = f"release {effect.facts.release} supports only level {effect.facts.feature_level}"
+            return (
+                f"the cluster is at feature level {level}, but {release_limit}; "
+                f"install a newer release on {effect.peer}"
+            )
         if isinstance(effect, ConfigureVoters):
-            return "who votes is changed with `ringrift-node voters`, never by a command among others"
+            return "the voters cannot be changed by an ordinary command; use `ringrift-node voters`"
     return None

@@ -1,7 +1,8 @@
-"""pysyncobj as this project runs it: its settings, its private state, and what its module is given from outside.
+"""The integration with pysyncobj: its settings, access to its private state, and replacements for its dependencies.
 
-pysyncobj provides elections, log matching and the commit index. `pysyncobj_guard` corrects its messages; no other
-module imports it. The version is pinned, and a test checks that each private name used here exists.
+pysyncobj provides leader election, log matching and the commit index. Only this module imports it, and
+`pysyncobj_guard` works around bugs in its message handling. The version is pinned, and a test checks that every private
+name used here exists.
 """
 
 from __future__ import annotations
@@ -24,18 +25,18 @@ from ringrift_cluster.raft.options import MEBIBYTE, RaftLimits, RaftTiming
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
 
-#: what one append to a voter may hold
+#: Size limit for the entries in one `AppendEntries` message.
 APPEND_BYTES = MEBIBYTE
-#: bounds of what one tick applies
+#: Maximum time spent applying entries, and maximum number of entries applied, in one tick.
 APPLY_S = 0.02
 ENTRIES_PER_TICK = 256
-#: other voters learn of a commit with the next entries, or at the first tick after this time
+#: Other voters receive a new commit index with the next entries, or at the first tick after this delay.
 TELL_COMMIT_S = 0.005
 _NEVER = float("inf")
 
 
 class Environment(threading.local):
-    """Clock (monotonic seconds) and random source that the library sees in this thread. The simulation sets them."""
+    """The monotonic clock (in seconds) and random source for pysyncobj in this thread. The simulation sets both."""
 
     def __init__(self) -> None:
         self.clock: Callable[[], float] = time.monotonic
@@ -46,7 +47,7 @@ environment = Environment()
 
 
 class _Random:
-    """In place of the module `random`."""
+    """A replacement for the `random` module."""
 
     @staticmethod
     def random() -> float:
@@ -54,30 +55,30 @@ class _Random:
 
 
 class OpaqueCommands:
-    """In place of pickle: a command is its bytes. Nothing from the network or a disk is ever unpickled.
+    """A replacement for `pickle` that treats commands as raw bytes, so no network or disk data is ever unpickled.
 
-    `loads` builds a call of replicated method 0 with the bytes; there is no other one.
+    `loads` returns a call of replicated method 0, the only replicated method, with the bytes as its argument.
     """
 
     @staticmethod
     def loads(data: bytes) -> tuple[int, tuple[bytes]]:
         if type(data) is not bytes:
-            raise TypeError("a command is bytes")
+            raise TypeError("a command must be of type bytes")
         return 0, (data,)
 
     @staticmethod
     def dumps(value: object) -> NoReturn:
-        raise TypeError("nothing is pickled here; commands are bytes")
+        raise TypeError("pickling is disabled; commands must be of type bytes")
 
 
 class _NoPoller:
-    """The library polls no sockets: the transport is ours."""
+    """A no-op poller. pysyncobj has no sockets to poll, because this package provides the transport."""
 
     def poll(self, timeout: float) -> None: ...
 
 
 class _NoSerializer:
-    """Snapshots are ours. The library asks for pieces to send and is told that there are none."""
+    """A no-op serializer that never has snapshot data to send, because this package manages snapshots itself."""
 
     def getTransmissionData(self, transmission_id: object) -> None:  # noqa: N802 - the library's name
         return None
@@ -88,7 +89,7 @@ class _NoSerializer:
         return private_syncobj.SERIALIZER_STATE.NOT_SERIALIZING, None
 
 
-#: names of the module pysyncobj.syncobj, and what they are here
+#: The globals of the `pysyncobj.syncobj` module that are overridden, and their replacements.
 REPLACED: dict[str, Any] = {
     "createJournal": lambda journal: journal,
     "monotonicTime": lambda: environment.clock(),
@@ -100,13 +101,15 @@ REPLACED: dict[str, Any] = {
 
 
 def _own_copy() -> ModuleType:
-    """A second copy of pysyncobj.syncobj with the names above replaced.
+    """Load a private copy of `pysyncobj.syncobj` with the overrides in `REPLACED`.
 
-    Whoever else uses pysyncobj in this process keeps it as it is.
+    Other users of pysyncobj in this process are not affected.
     """
     spec = importlib.util.find_spec("pysyncobj.syncobj")
     if spec is None or spec.loader is None:
-        raise ImportError("pysyncobj has no module syncobj; install the version that this package names")
+        raise ImportError(
+            "cannot find the module pysyncobj.syncobj; install the pysyncobj version that this package requires"
+        )
     copy = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(copy)
     for name, value in REPLACED.items():
@@ -118,7 +121,7 @@ private_syncobj: Any = _own_copy()
 
 
 def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
-    """The library's settings by name. It silently ignores unknown ones; a test checks each."""
+    """Return the pysyncobj settings. pysyncobj silently ignores unknown names, so a test checks each one."""
     return {
         "autoTick": False,
         "commandsQueueSize": limits.in_flight,
@@ -138,18 +141,19 @@ def sync_obj_settings(timing: RaftTiming, limits: RaftLimits) -> dict[str, Any]:
 
 
 class LibraryNode(str, Node):  # type: ignore[misc]
-    """A voter's name, and the library's node of that name.
+    """A voter's node ID that also serves as its pysyncobj `Node`.
 
-    The library looks nodes up in its tables dozens of times for one command; a string's hash is computed once.
+    pysyncobj looks up nodes dozens of times per command. Subclassing `str` makes this fast, because a string caches its
+    hash.
     """
 
     __slots__ = ()
 
 
-#: the one Peer of a name
+#: Returns the cached `LibraryNode` for a node ID.
 peer_of = lru_cache(maxsize=1024)(LibraryNode)
 
-# The private attributes that are read or set.
+# The private `SyncObj` attributes that this module reads or sets.
 TERM = "_SyncObj__raftCurrentTerm"
 ROLE = "_SyncObj__raftState"
 COMMIT = "_SyncObj__raftCommitIndex"
@@ -167,7 +171,7 @@ ATTRIBUTES = (
     *(TERM, ROLE, COMMIT, APPLIED, ELECTION_DEADLINE, TRANSFERRING, NEXT_APPEND_AT),
     *(NEXT_INDEX, MATCH_INDEX, ANSWERED_AT, SERIALIZER, VOTERS, OBSERVERS),
 )
-#: a method that is replaced, not read
+#: The private `SyncObj` method that this module overrides.
 APPLY_ENTRIES = "_SyncObj__applyLogEntries"
 
 
@@ -210,7 +214,7 @@ class SyncObjState:
 
     @property
     def deadline(self) -> float:
-        """When an election is due, in seconds of the library's clock."""
+        """The time at which the election timeout expires, in seconds on pysyncobj's clock."""
         deadline: float = self._state[ELECTION_DEADLINE]
         return deadline
 
@@ -219,46 +223,49 @@ class SyncObjState:
         self._state[ELECTION_DEADLINE] = at
 
     def end_transfer(self) -> None:
-        """Let the leader's appends move the election deadline again."""
+        """Clear the leadership transfer flag, so that `AppendEntries` messages reset the election timeout again."""
         self._state[TRANSFERRING] = False
 
     def send_soon(self) -> None:
-        """Make the leader's next tick send, instead of the next heartbeat."""
+        """Make the leader send `AppendEntries` at the next tick instead of at the next heartbeat."""
         self._state[NEXT_APPEND_AT] = 0.0
 
     def send_by(self, at: float) -> None:
-        """Make the leader's first tick after `at` send, unless it sends before."""
+        """Make the leader send `AppendEntries` no later than the first tick after `at`."""
         self._state[NEXT_APPEND_AT] = min(self._state[NEXT_APPEND_AT], at)
 
     @property
     def next_index(self) -> dict[str, int]:
-        found: dict[str, int] = self._state[NEXT_INDEX]
-        return found
+        next_indexes: dict[str, int] = self._state[NEXT_INDEX]
+        return next_indexes
 
     @property
     def match_index(self) -> dict[str, int]:
-        found: dict[str, int] = self._state[MATCH_INDEX]
-        return found
+        match_indexes: dict[str, int] = self._state[MATCH_INDEX]
+        return match_indexes
 
     @property
     def answered_at(self) -> dict[str, float]:
-        """On the leader: when each voter last answered."""
-        found: dict[str, float] = self._state[ANSWERED_AT]
-        return found
+        """The time of each voter's last response. Valid only on the leader."""
+        response_times: dict[str, float] = self._state[ANSWERED_AT]
+        return response_times
 
     def set_peers(self, voters: Collection[str], observers: Collection[str], now: float, next_index: int) -> None:
-        """Whom the library counts, and whom it only sends entries to. What it knows of those that stay is kept."""
-        counted, uncounted = {peer_of(name) for name in voters}, {peer_of(name) for name in observers}
-        everyone = counted | uncounted
-        for known in (self.next_index, self.match_index, self.answered_at):
-            for node in [n for n in known if n not in everyone]:
-                del known[node]
-        for node in everyone:
+        """Set the voters, which count toward a quorum, and the observers, which only receive entries.
+
+        The replication progress of the remaining peers is preserved.
+        """
+        voter_nodes, observer_nodes = {peer_of(name) for name in voters}, {peer_of(name) for name in observers}
+        all_nodes = voter_nodes | observer_nodes
+        for progress_table in (self.next_index, self.match_index, self.answered_at):
+            for node in [n for n in progress_table if n not in all_nodes]:
+                del progress_table[node]
+        for node in all_nodes:
             self.next_index.setdefault(node, next_index)
             self.match_index.setdefault(node, 0)
             self.answered_at.setdefault(node, now)
-        self._state[VOTERS] = counted
-        self._state[OBSERVERS] = uncounted
+        self._state[VOTERS] = voter_nodes
+        self._state[OBSERVERS] = observer_nodes
 
     def set_serializer(self, serializer: object) -> None:
         self._state[SERIALIZER] = serializer
@@ -270,7 +277,7 @@ class SyncObjState:
 
 
 class OutboundMessages(Transport):  # type: ignore[misc]
-    """The library's transport: what it sends is given to `send`, with the peer's name."""
+    """A pysyncobj transport that passes each outgoing message and the recipient's node ID to `send`."""
 
     def __init__(self, send: Callable[[str, dict[str, Any]], None]) -> None:
         super().__init__(None, None, [])
@@ -282,10 +289,10 @@ class OutboundMessages(Transport):  # type: ignore[misc]
 
 
 class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
-    """The library's Raft state machine for one voter.
+    """The pysyncobj Raft implementation for one voter.
 
-    There is one replicated method for ever: the library numbers methods by position in a sorted list, so a second
-    one would change the meaning of entries already in the log.
+    This class must always have exactly one replicated method. pysyncobj numbers methods by their position in a sorted
+    list, so adding one would change the meaning of existing log entries.
     """
 
     def __init__(
@@ -299,9 +306,11 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         apply: Callable[[int, int, bytes], None],
         urgent: Callable[[], bool],
     ) -> None:
-        """`send` gets every outgoing message, `apply` (index, term, data) of each committed entry with commands.
+        """Initialize pysyncobj with this package's journal and callbacks.
 
-        What they raise ends the voter. `urgent` says whether the other voters must learn at once of what was applied.
+        `send` receives every outgoing message, and `apply` receives the index, term and data of each committed entry
+        that has commands. An exception from either stops the voter. `urgent` returns whether the new commit index must
+        be sent to the other voters immediately.
         """
         self._apply = apply
         self._urgent = urgent
@@ -315,30 +324,32 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
 
     @private_syncobj.replicated  # type: ignore[untyped-decorator]
     def entry(self, data: bytes) -> None:
-        """The method that the log's entries name. They are applied below, with their position."""
-        # Only its name is used. Were the library to call it, an entry would be applied without its position: that
-        # must stop the voter, never pass in silence.
-        raise NotImplementedError("the library applied an entry itself; this voter must not go on")
+        """Serve as the replicated method that log entries refer to. `_SyncObj__applyLogEntries` applies them."""
+        # Only the method's name is used. If pysyncobj called it, an entry would be applied without its index and term,
+        # so a call must stop the voter.
+        raise NotImplementedError("pysyncobj unexpectedly applied an entry itself; this voter must stop")
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802 - takes the place of the library's
-        """Apply what is committed, for 20 ms at most; the rest waits for the next tick.
+        """Apply committed entries for at most 20 ms, and leave the rest for the next tick.
 
-        The library applies everything at once. A voter that catches up, or a leader with a large backlog,
-        would be silent for seconds. Returns whether appends should be sent now (they carry the commit index):
-        while commands keep coming the next one carries it anyway, and a message of its own costs every voter a turn.
+        pysyncobj's implementation applies all entries in one call, which makes a voter with a large backlog
+        unresponsive for seconds.
+
+        Return whether to send `AppendEntries` with the new commit index now. Under load, the next entry carries the
+        commit index anyway, and a separate message costs every voter an extra turn.
         """
         state = self.state
         first, last = state.applied + 1, min(state.commit, state.applied + ENTRIES_PER_TICK)
-        until = environment.clock() + APPLY_S
+        deadline = environment.clock() + APPLY_S
         for index in range(first, last + 1):
             data, _, term = self._journal.entry(index)
             if data[0] != NO_OP:
                 self._apply(index, term, data[1:])
             state.applied = index
-            if environment.clock() > until:
+            if environment.clock() > deadline:
                 break
         if first <= last:
-            state.send_by(until - APPLY_S + TELL_COMMIT_S)
+            state.send_by(deadline - APPLY_S + TELL_COMMIT_S)
         return first <= last and self._urgent()
 
     def receive(self, peer: str, message: dict[str, Any]) -> None:
@@ -351,17 +362,18 @@ class VoterSyncObj(private_syncobj.SyncObj):  # type: ignore[misc]
         self._transport._onNodeDisconnected(peer_of(peer))
 
     def append(self, data: bytes, *, configuration: bool = False) -> None:
-        """As the leader: append an entry and send it. Proposing anywhere else is a mistake."""
+        """Append an entry and replicate it. Only the leader may call this."""
         if not self._isLeader():
-            raise RuntimeError("only a leader appends")
+            raise RuntimeError("only the leader can append entries")
         self._applyCommand(data, None, CONFIGURATION if configuration else REGULAR)
         self._checkCommandsToApply()
 
     def tick(self, *, election: bool) -> None:
-        """Run the library's timers, commit and apply; `election` says whether it may begin one.
+        """Run pysyncobj's timers, then commit and apply entries. `election` is whether an election may start.
 
-        If not, its deadline is hidden. It reads the clock itself, and a deadline that passes after we looked would
-        let a log campaign that must not, or a voter that asked nobody.
+        If `election` is false, the election deadline is hidden during the tick. pysyncobj reads the clock itself, so a
+        deadline that expires after the caller's check could otherwise start an election on an ineligible voter or
+        without a pre-vote.
         """
         state = self.state
         deadline = state.deadline

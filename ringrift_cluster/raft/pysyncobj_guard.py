@@ -1,15 +1,16 @@
-"""Corrects the messages between pysyncobj and the other voters; each one passes here once.
+"""Workarounds for pysyncobj bugs, applied to each message between pysyncobj and the other voters.
 
-pysyncobj's Raft is right about most things. Where it is not, a message is changed, answered or refused here.
-docs/internals/consensus.md lists all corrections by number; these are made in this module:
+Where pysyncobj deviates from Raft, this module modifies, responds to or rejects the message.
+docs/internals/consensus.md lists all workarounds by number. This module implements the following:
 
-    G1   a follower truncates on every append, so entries that it already has are cut away first
-    G2   a leader sets `nextIndex` back at every success, so the larger value is kept
-    G3   replies carry no term, so they are tagged when they are made, and stale ones are dropped
-    G4   a rejection backs off by one entry, so it is answered with the end of what is certain
-    G5   snapshots travel as files, not in pieces; G10: entries do too
-    G7   acknowledgements and votes wait until what they show is on disk
-    G16  an order to take over leadership makes a voter ignore later leaders, so it ends with its term
+- G1: pysyncobj truncates its log on every append, so entries already in the log are removed from the message first.
+- G2: A leader moves `nextIndex` back on every successful reply, so the larger value is kept.
+- G3: Replies carry no term, so the term is added when they are created, and stale replies are dropped.
+- G4: A rejection backs off by only one entry, so the reply gives the end of the prefix that is known to match.
+- G5: Snapshots are transferred as files instead of in pysyncobj's chunks.
+- G7: Acknowledgements and votes are sent only after the state that they report is on disk.
+- G10: Entries are never split into chunks.
+- G16: `TimeoutNow` makes a voter ignore later leaders, so its effect is limited to one term.
 """
 
 from __future__ import annotations
@@ -38,39 +39,39 @@ from ringrift_cluster.raft.voter_list import of_entry
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
-#: No cluster holds so many elections while a voter is away (one a second for half a year). A voter that follows
-#: any term it is told could be led to the end of the numbers by one message; this way it takes 2^38 of them.
+#: Maximum accepted increase of the term, equal to one election per second for half a year. Without a limit, one message
+#: could exhaust the range of term numbers. With this limit, that takes 2^38 messages.
 MAX_TERM_JUMP = 2**24
 
 
 @dataclass(slots=True)
 class Replication:
-    """What a voter knows of its messages and of the other voters' logs, beside what the library knows."""
+    """The message and replication state that a voter tracks in addition to pysyncobj's own state."""
 
-    #: messages that wait for the disk
+    #: Outgoing messages that are waiting for the next disk sync.
     held: list[tuple[str, Message]] = field(default_factory=list)
-    #: the term of an election here, and who voted for this voter in it
+    #: The term of this voter's election, and the voters that voted for it in that term.
     votes: tuple[int, frozenset[str]] = (0, frozenset())
-    #: where the leader went back to for a voter: next index, match index, when
+    #: The leader's latest backoff for each voter, as (next index, match index, time).
     backed_off: dict[str, tuple[int, int, float]] = field(default_factory=dict)
-    #: how far each voter said that its state machine stands
+    #: The last applied index that each voter reported.
     applied_by: dict[str, int] = field(default_factory=dict)
-    #: the term of the leadership in which each voter answered here last
+    #: The term in which each voter last responded to this leader.
     heard_in: dict[str, int] = field(default_factory=dict)
-    #: voters that lost what they had acknowledged, and the sentence about it
+    #: Voters that lost entries that they had acknowledged, each with an explanation.
     excluded: dict[str, str] = field(default_factory=dict)
 
     def forget(self, peer: str) -> None:
-        """A peer is no voter any more: if it comes back, it comes with another log."""
-        for known in (self.excluded, self.applied_by, self.heard_in, self.backed_off):
-            known.pop(peer, None)
+        """Discard the state of a peer that is no longer a voter. If the peer rejoins, it will have a new log."""
+        for peer_table in (self.excluded, self.applied_by, self.heard_in, self.backed_off):
+            peer_table.pop(peer, None)
 
 
-# What the library sends
+# Outgoing messages from pysyncobj
 
 
 def send(voter: Voter, peer: str, message: dict[str, Any]) -> None:
-    """Send a message of the library; nothing it says leaves before what it shows is durable."""
+    """Translate and send a pysyncobj message. Votes and acknowledgements wait until the journal is durable."""
     match message["type"]:
         case "append_entries":
             _send_append(voter, peer, message)
@@ -83,11 +84,11 @@ def send(voter: Voter, peer: str, message: dict[str, Any]) -> None:
         case "timeout_now":
             voter.links.send(peer, TimeoutNow(message["term"]))
         case kind:
-            raise Diverged(f"the library wanted to send {kind}, which voters do not say to each other")
+            raise Diverged(f"pysyncobj tried to send a message of the unsupported type {kind}")
 
 
 def emit(voter: Voter, peer: str, message: Message) -> None:
-    """Send a message that must not show anything before it is on disk."""
+    """Send a message now, or after the next disk sync if the journal has unwritten changes."""
     if voter.journal.dirty:
         voter.replication.held.append((peer, message))
     else:
@@ -95,21 +96,21 @@ def emit(voter: Voter, peer: str, message: Message) -> None:
 
 
 def release(voter: Voter) -> None:
-    """Send what waited for the disk. Call after the journal's batch is durable."""
+    """Send the messages that were waiting for the disk sync. Call this after the journal's batch is durable."""
     held, voter.replication.held = voter.replication.held, []
     for peer, message in held:
         voter.links.send(peer, message)
 
 
 def reply(voter: Voter, peer: str, next_index: int, *, success: bool) -> None:
-    """Answer an append. The term is the present one: a held reply that leaves in a later term must not count there."""
+    """Respond to `AppendEntries` with the current term, so that a delayed reply cannot count in a later term."""
     raft = voter.raft
     emit(voter, peer, AppendReply(raft.term, next_index, success, voter.journal.last_index, raft.applied))
 
 
 def _send_append(voter: Voter, peer: str, message: dict[str, Any]) -> None:
     if "transmission" in message:
-        raise Diverged("the library wanted to send an entry in pieces; entries are smaller than that")
+        raise Diverged("pysyncobj tried to split an entry into chunks, but entries should never be that large")
     if "serialized" in message:
         _offer_snapshot(voter, peer, message["term"])
         return
@@ -122,22 +123,22 @@ def _send_append(voter: Voter, peer: str, message: dict[str, Any]) -> None:
 def _offer_snapshot(voter: Voter, peer: str, term: int) -> None:
     snapshot = voter.snapshots.latest
     if snapshot is None:
-        raise Diverged(f"{peer} needs entries that are compacted here, and there is no snapshot")
+        raise Diverged(f"{peer} needs entries that this voter has compacted, but there is no snapshot to send")
     offer = OfferSnapshot(term, snapshot.index, snapshot.term, snapshot.size_bytes, snapshot.sha256)
     voter.links.send(peer, offer)
-    # The library would repeat this in a loop for a whole heartbeat. Let it go on as if the voter had
-    # everything: until it does, its rejections bring us back here once a heartbeat.
+    # pysyncobj would resend the offer in a loop for a whole heartbeat interval, so treat the voter as up to date. Until
+    # it is, its rejections trigger one new offer per heartbeat.
     voter.raft.next_index[peer] = voter.journal.last_index + 1
 
 
-# What other voters send
+# Incoming messages from other voters
 
 
 def connected(voter: Voter, peer: str) -> None:
     raft = voter.raft
     if raft.role == LEADER and peer in raft.match_index:
-        # What was in flight on the old connection is gone: go on after what is certain. Of a voter that
-        # has not answered this leader yet nothing is; its first rejection will tell.
+        # Messages in flight on the old connection are lost, so resume after the match index. If the voter has not
+        # responded to this leader yet, its first rejection will show where to resume.
         raft.next_index[peer] = (raft.match_index[peer] or voter.journal.last_index) + 1
         raft.send_soon()
     voter.replication.backed_off.pop(peer, None)
@@ -151,7 +152,7 @@ def disconnected(voter: Voter, peer: str) -> None:
 
 
 def receive(voter: Voter, peer: str, message: Message) -> None:
-    """Take one message of another voter."""
+    """Handle one message from another voter."""
     raft, refusals = voter.raft, voter.counters.refusals
     if peer in voter.replication.excluded:
         refusals["excluded"] += 1
@@ -194,22 +195,22 @@ def receive(voter: Voter, peer: str, message: Message) -> None:
 
 
 def deliver(voter: Voter, peer: str, message: dict[str, Any]) -> None:
-    """Give the library a message."""
+    """Pass a message to pysyncobj."""
     raft = voter.raft
     term, role = raft.term, raft.role
     voter.sync_obj.receive(peer, message)
     if raft.term > term:
-        # An order to take over the leadership ends with the term it was given in (G16).
+        # A `TimeoutNow` request is valid only in the term in which it was sent (G16).
         raft.end_transfer()
     if role == LEADER and raft.role != LEADER:
-        # The deadline is the one from before the leadership, long passed.
+        # The election deadline was set before this voter became leader and has long expired.
         prevote.postpone(voter)
 
 
 def observe(voter: Voter, term: int) -> None:
-    """Step up to a higher term without voting in it.
+    """Advance to a higher term without voting in it.
 
-    A request for a vote by a log that is behind everybody's does exactly this in the library.
+    This is done by passing pysyncobj a vote request from a candidate whose log is behind every other log.
     """
     if term > voter.raft.term:
         request = {"type": "request_vote", "term": term, "last_log_index": -1, "last_log_term": -1}
@@ -230,22 +231,22 @@ def _on_vote(voter: Voter, peer: str, vote: Vote) -> None:
     deliver(voter, peer, {"type": "response_vote", "term": vote.term})
 
 
-# Replication, on the side of the voter that takes entries
+# Log replication: receiving side
 
 
 def heartbeat(voter: Voter, peer: str, term: int, commit: int) -> None:
-    """Tell the library that the leader lives, and how far it may commit; nothing about entries."""
+    """Pass pysyncobj a heartbeat with the leader's term and a commit index, but no entries."""
     deliver(voter, peer, {"type": "append_entries", "term": term, "commit_index": commit})
 
 
 def from_leader(voter: Voter, peer: str, term: int) -> bool:
-    """Whether `peer` leads the present or a later term; an older leader is told our term."""
+    """Accept `peer` as leader and return True, unless its term is stale. A stale leader is sent the current term."""
     if term < voter.raft.term:
         voter.counters.refusals["old_term"] += 1
         reply(voter, peer, 1, success=False)
         return False
     if term == voter.raft.term and voter.raft.role == LEADER:
-        raise Diverged(f"{peer} leads term {term}, and so does this voter; the cluster is broken")
+        raise Diverged(f"both {peer} and this voter are leaders in term {term}; the cluster is inconsistent")
     prevote.heard_leader(voter)
     return True
 
@@ -259,23 +260,28 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
     journal, raft = voter.journal, voter.raft
     journal.committed = max(raft.commit, raft.applied)
     entries: list[LogEntry] = append.entries
-    kept = 0
-    while kept < len(entries) and has(voter, entries[kept][1], entries[kept][2]):
-        kept += 1
-    previous = (entries[kept - 1][1], entries[kept - 1][2]) if kept else (append.prev_index, append.prev_term)
-    rest = entries[kept:]
+    matching_count = 0
+    while matching_count < len(entries) and has(voter, entries[matching_count][1], entries[matching_count][2]):
+        matching_count += 1
+    previous = (
+        (entries[matching_count - 1][1], entries[matching_count - 1][2])
+        if matching_count
+        else (append.prev_index, append.prev_term)
+    )
+    new_entries = entries[matching_count:]
     matches = has(voter, *previous)
-    conflict = previous[0] if not matches else rest[0][1] if rest else journal.last_index + 1
-    if conflict <= journal.committed:
+    conflict_index = previous[0] if not matches else new_entries[0][1] if new_entries else journal.last_index + 1
+    if conflict_index <= journal.committed:
         raise Diverged(
-            f"committed entry {conflict} differs between this voter and {peer}, the leader of term {append.term}; "
+            f"committed entry {conflict_index} differs between this voter and {peer}, "
+            f"the leader of term {append.term}; "
             "one of them has lost or altered data"
         )
     if not matches:
         heartbeat(voter, peer, append.term, raft.commit)
         reply(voter, peer, max(journal.committed, journal.first_index) + 1, success=False)
         return
-    if not rest:
+    if not new_entries:
         heartbeat(voter, peer, append.term, max(raft.commit, min(append.commit, previous[0])))
         reply(voter, peer, previous[0] + 1, success=True)
         return
@@ -283,7 +289,7 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
         "type": "append_entries",
         "term": append.term,
         "commit_index": append.commit,
-        "entries": rest,
+        "entries": new_entries,
         "prevLogIdx": previous[0],
         "prevLogTerm": previous[1],
     }
@@ -291,18 +297,18 @@ def on_append(voter: Voter, peer: str, append: AppendEntries) -> None:
 
 
 def has(voter: Voter, index: int, term: int) -> bool:
-    """Whether our log holds this entry; what is compacted is committed, so it matches."""
+    """Return whether the log contains this entry. Compacted entries are committed, so they always match."""
     return index < voter.journal.first_index or voter.journal.term_at(index) == term
 
 
 def _well_formed(append: AppendEntries) -> bool:
     index, term = append.prev_index, append.prev_term
-    for data, at, of in append.entries:
-        if at != index + 1 or of < term or not data or data[0] not in (REGULAR, NO_OP, CONFIGURATION):
+    for data, entry_index, entry_term in append.entries:
+        if entry_index != index + 1 or entry_term < term or not data or data[0] not in (REGULAR, NO_OP, CONFIGURATION):
             return False
-        if data[0] == CONFIGURATION and not _readable(at, data):
+        if data[0] == CONFIGURATION and not _readable(entry_index, data):
             return False
-        index, term = at, of
+        index, term = entry_index, entry_term
     return term <= append.term
 
 
@@ -318,14 +324,14 @@ def on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
     if not from_leader(voter, peer, offer.term):
         return
     heartbeat(voter, peer, offer.term, voter.raft.commit)
-    known = max(voter.raft.commit, voter.raft.applied)
-    if offer.index <= known or voter.journal.term_at(offer.index) == offer.snapshot_term:
+    committed_index = max(voter.raft.commit, voter.raft.applied)
+    if offer.index <= committed_index or voter.journal.term_at(offer.index) == offer.snapshot_term:
         reply(voter, peer, offer.index + 1, success=True)
     else:
         voter.fetch.want(peer, offer, voter.clock())
 
 
-# Replication, on the leader's side
+# Log replication: leader side
 
 
 def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
@@ -341,11 +347,12 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         return
     replication.applied_by[peer] = answer.applied
     replication.heard_in[peer] = raft.term
-    match = raft.match_index[peer]
-    if answer.last_index < match:
+    match_index = raft.match_index[peer]
+    if answer.last_index < match_index:
         replication.excluded[peer] = (
-            f"{peer} acknowledged entry {match} in term {answer.term} and now ends at {answer.last_index}: "
-            f"its disk lost data; run `ringrift-node voters remove {peer}`, start it again and run "
+            f"{peer} acknowledged entry {match_index} in term {answer.term}, "
+            f"but its log now ends at {answer.last_index}: "
+            f"its disk lost data; run `ringrift-node voters remove {peer}`, restart that node and run "
             f"`ringrift-node voters add {peer}`"
         )
         raft.match_index[peer] = 0
@@ -354,19 +361,23 @@ def on_append_reply(voter: Voter, peer: str, answer: AppendReply) -> None:
         refusals["malformed"] += 1
         return
     if answer.success:
-        before = raft.next_index[peer]
+        previous_next_index = raft.next_index[peer]
         deliver(voter, peer, _next_index(answer.next_index, success=True))
-        raft.next_index[peer] = max(before, answer.next_index, raft.match_index[peer] + 1)
+        raft.next_index[peer] = max(previous_next_index, answer.next_index, raft.match_index[peer] + 1)
         return
-    target = max(answer.next_index, match + 1, 2)
+    retry_index = max(answer.next_index, match_index + 1, 2)
     now = voter.clock()
-    earlier = replication.backed_off.get(peer)
-    if earlier is not None and earlier[:2] == (target, match) and now - earlier[2] < voter.timing.heartbeat_s:
-        # One of several appends in flight that met the same gap: it was answered by going back once.
+    last_backoff = replication.backed_off.get(peer)
+    if (
+        last_backoff is not None
+        and last_backoff[:2] == (retry_index, match_index)
+        and now - last_backoff[2] < voter.timing.heartbeat_s
+    ):
+        # Several in-flight appends were rejected for the same gap, and the leader has already backed off for it.
         raft.answered_at[peer] = now
         return
-    replication.backed_off[peer] = (target, match, now)
-    deliver(voter, peer, _next_index(target, success=False))
+    replication.backed_off[peer] = (retry_index, match_index, now)
+    deliver(voter, peer, _next_index(retry_index, success=False))
     raft.send_soon()
 
 

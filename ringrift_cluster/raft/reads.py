@@ -1,4 +1,4 @@
-"""Reads of the state: each is answered on the consensus thread once its condition holds."""
+"""Reads of the cluster state. Each read runs on the consensus thread once its consistency requirement is met."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ringrift_cluster.raft.proposals import Outcome, Proposals
 from statemachine.machine import StateMachine
 from statemachine.replica import Busy, Consistency, Halted, NoLeader, Proposed, ReplicaError, Stale
 
-#: gets the state machine to read from, or the reason why not
+#: Callback that receives the state machine to read from, or the error that prevented the read.
 Reader = Callable[[StateMachine | ReplicaError], None]
 
 
@@ -23,10 +23,10 @@ class _WaitingRead:
 
 
 class Reads:
-    """The reads that wait.
+    """The pending reads of one voter.
 
-    A linearizable read waits for a barrier: an entry without commands, proposed after the read arrived
-    and applied here before it runs. All reads of one turn share one.
+    A linearizable read waits for a barrier: an entry without commands that is proposed after the read arrives and is
+    applied on this voter before the read runs. All reads in one turn share a barrier.
     """
 
     def __init__(self, proposals: Proposals, timing: RaftTiming, clock: Callable[[], float]) -> None:
@@ -38,7 +38,7 @@ class Reads:
         self._halted: str | None = None
 
     def submit(self, consistency: Consistency, at_least: int, wait_s: float, reader: Reader) -> None:
-        """Queue a read; `reader` is called once, at the end of a turn."""
+        """Queue a read. `reader` is called exactly once, at the end of a turn."""
         if self._halted is not None:
             reader(Halted(self._halted))
             return
@@ -50,52 +50,55 @@ class Reads:
             self._waiting.append(_WaitingRead(consistency, at_least, now + wait_s, reader))
 
     def start_barriers(self, now: float) -> None:
-        """Propose one barrier for all reads that came since the last turn."""
+        """Propose one barrier for all linearizable reads that arrived since the last turn."""
         if not self._for_barrier:
             return
         readers, self._for_barrier = self._for_barrier, []
-        patience = max(r.deadline for r in readers) - now
+        timeout_s = max(r.deadline for r in readers) - now
 
         def done(outcome: Outcome) -> None:
             if isinstance(outcome, Proposed):
-                for waiting in readers:
-                    waiting.at_least = max(waiting.at_least, outcome.index)
+                for read in readers:
+                    read.at_least = max(read.at_least, outcome.index)
                 self._waiting.extend(readers)
                 return
-            plain = isinstance(outcome, NoLeader | Busy | Halted)
-            error = outcome if plain else Stale("no leader confirmed the view in time; read again")
-            for waiting in readers:
-                waiting.reader(error)
+            is_definite_error = isinstance(outcome, NoLeader | Busy | Halted)
+            error = (
+                outcome if is_definite_error else Stale("the leader did not confirm the read in time; retry the read")
+            )
+            for read in readers:
+                read.reader(error)
 
-        self._proposals.submit((), now, patience, done)
+        self._proposals.submit((), now, timeout_s, done)
 
     @property
     def waiting(self) -> bool:
-        """Whether `answer` has something to look at."""
+        """Whether there are pending reads for `answer` to check."""
         return bool(self._waiting)
 
     def answer(self, machine: StateMachine, applied: int, contact_age_s: float, now: float) -> None:
-        """Run what can run, refuse what waited too long."""
-        ready, self._waiting = self._waiting, []
-        for waiting in ready:
-            fresh = waiting.consistency is not Consistency.FRESH or contact_age_s <= self._timing.fresh_s
-            if applied >= waiting.at_least and fresh:
-                waiting.reader(machine)
-            elif now >= waiting.deadline:
-                waiting.reader(self._stale(waiting, applied, contact_age_s))
+        """Run the reads whose requirements are met, and fail those that have timed out."""
+        pending_reads, self._waiting = self._waiting, []
+        for read in pending_reads:
+            fresh = read.consistency is not Consistency.FRESH or contact_age_s <= self._timing.fresh_s
+            if applied >= read.at_least and fresh:
+                read.reader(machine)
+            elif now >= read.deadline:
+                read.reader(self._stale(read, applied, contact_age_s))
             else:
-                self._waiting.append(waiting)
+                self._waiting.append(read)
 
-    def _stale(self, waiting: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
-        if applied < waiting.at_least:
-            return Stale(f"entry {waiting.at_least} is not applied here yet; this voter is at {applied}")
+    def _stale(self, read: _WaitingRead, applied: int, contact_age_s: float) -> Stale:
+        if applied < read.at_least:
+            return Stale(f"entry {read.at_least} has not been applied on this voter yet (last applied: {applied})")
         return Stale(
-            f"this voter last heard a leader {contact_age_s:.1f} s ago; a fresh view wants {self._timing.fresh_s:g} s"
+            f"this voter's last contact with a leader was {contact_age_s:.1f} s ago; "
+            f"a fresh read requires contact within {self._timing.fresh_s:g} s"
         )
 
-    def halt(self, sentence: str) -> None:
-        self._halted = sentence
-        waiting = [*self._waiting, *self._for_barrier]
+    def halt(self, reason: str) -> None:
+        self._halted = reason
+        pending_reads = [*self._waiting, *self._for_barrier]
         self._waiting, self._for_barrier = [], []
-        for one in waiting:
-            one.reader(Halted(sentence))
+        for read in pending_reads:
+            read.reader(Halted(reason))

@@ -1,8 +1,8 @@
-"""A new cluster of one voter from an old one's state, and the state of a stopped voter at any index.
+"""Disaster recovery: create a single-voter cluster from an old cluster's state, or read a stopped voter's state.
 
-This is the way back from lost quorum and from a backup. The new cluster has an id of its own, so nothing of the old one
-is ever mixed into it. It begins with one voter and grows from there; its log goes on at the index and in the term of
-the state that it begins with.
+This is used to recover from quorum loss and to restore a backup. The new cluster gets a new cluster ID, so data from
+the old cluster is never mixed into it. More voters can be added afterwards. The new log continues from the index and
+term of the recovered state.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from statemachine.types import VoterInfo
 
 
 class RecoveryRefused(RaftError):  # noqa: N818
-    """It would destroy something, or there is nothing to begin with."""
+    """Recovery would destroy data, or there is no state to recover from."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
-    """The new cluster. `kept` is where the old files are now, if there were any."""
+    """A description of the new cluster. `kept` is the directory to which the old Raft files were moved, if any."""
 
     cluster_id: str
     old_cluster_id: str
@@ -47,37 +47,35 @@ class NewCluster:
 
 @dataclass(slots=True)
 class Survivor:
-    """What the files of a voter still give: its state after the last entry that can be read."""
+    """The state that can be recovered from a voter's files, as of the last readable entry."""
 
     report: VerifyReport
     machine: StateMachine
-    #: what could not be used, as sentences
+    #: Descriptions of the data that could not be recovered.
     lost: list[str] = field(default_factory=list)
 
 
 def survivor(data_dir: Path, node: str) -> Survivor:
-    """Read as much as there is, every entry that this voter has, known to be committed or not.
+    """Recover as much state as possible by applying every readable entry, including uncommitted entries.
 
-    Raises RecoveryRefused when there is no voter or another one than `node`, DataDirLocked while its node runs.
+    Raises RecoveryRefused if the directory does not contain the voter `node`, and DataDirLocked if the node is running.
     """
     paths = DataDir(data_dir)
     if not paths.raft.is_dir():
-        raise RecoveryRefused(f"{data_dir} holds no voter's files ({paths.raft} is missing)")
+        raise RecoveryRefused(f"{data_dir} does not contain a voter's files ({paths.raft} is missing)")
     report = verify(data_dir)
     if report.node_id not in ("", node):
-        raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; name it in --keep")
-    # The usual way out, by the other voters, is none here.
-    found = Survivor(report, _newest_snapshot(paths), [_without_way_out(damage) for damage in report.damages])
+        raise RecoveryRefused(f"{data_dir} belongs to voter {report.node_id}, not {node}; pass that name to --keep")
+    # Omit the usual repair instructions, because they rely on the other voters.
+    recovered = Survivor(report, _newest_snapshot(paths), [_without_way_out(damage) for damage in report.damages])
     try:
-        _replay(paths, found)
+        _replay(paths, recovered)
     except JournalDamaged as damage:
-        if (sentence := _without_way_out(str(damage))) not in found.lost:
-            found.lost.append(sentence)
-    if found.machine.index == 0:
-        raise RecoveryRefused(
-            f"{data_dir} has no snapshot and no entry that can be read; there is nothing to begin with"
-        )
-    return found
+        if (problem := _without_way_out(str(damage))) not in recovered.lost:
+            recovered.lost.append(problem)
+    if recovered.machine.index == 0:
+        raise RecoveryRefused(f"{data_dir} has no readable snapshot or log entry, so there is nothing to recover")
+    return recovered
 
 
 def _without_way_out(damage: str) -> str:
@@ -94,68 +92,71 @@ def _newest_snapshot(paths: DataDir) -> StateMachine:
     return StateMachine()
 
 
-def _replay(paths: DataDir, found: Survivor) -> None:
-    """Apply what follows in the journal, up to the first entry that is not sound."""
-    machine = found.machine
-    expected = machine.index + 1
+def _replay(paths: DataDir, recovered: Survivor) -> None:
+    """Apply the journal entries after the snapshot, stopping at the first corrupt entry."""
+    machine = recovered.machine
+    expected_index = machine.index + 1
     store = SqliteStore(paths.journal, read_only=True, behind_is_fine=True)
     try:
         for entry, problem in store.walk():
             if problem or entry is None:
                 return
             data, index, term = entry
-            if index < expected:
+            if index < expected_index:
                 continue
-            if index > expected:
-                found.lost.append(f"entries {expected} to {index - 1} are in no file of {paths.root}")
+            if index > expected_index:
+                recovered.lost.append(f"entries {expected_index} to {index - 1} are missing from {paths.root}")
                 return
-            expected += 1
+            expected_index += 1
             if data[0] != NO_OP:
                 machine.apply(index, term, data[1:])
     except Halt as halt:
-        found.lost.append(f"an entry in {paths.journal} cannot be applied: {halt}")
+        recovered.lost.append(f"an entry in {paths.journal} cannot be applied: {halt}")
     finally:
         store.close()
 
 
-def recover(data_dir: Path, voter: VoterInfo, found: Survivor) -> NewCluster:
-    """Begin a new cluster from a survivor's state; its old files stay beside the new ones.
+def recover(data_dir: Path, voter: VoterInfo, recovered: Survivor) -> NewCluster:
+    """Create a new cluster from a surviving voter's state. The old files are kept in a sibling directory.
 
-    Raises RecoveryRefused, DataDirLocked, OSError, DiskFailed.
+    Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
     paths = DataDir(data_dir)
-    report = found.report
+    report = recovered.report
     with paths.exclusive():
-        term = max(report.term, found.machine.term)
-        begun = _begin(paths, voter, found.machine, term, report.cluster_id, "quorum was lost")
-        kept = data_dir / f"raft.before-{begun.cluster_id[:8]}"
-        _put_in_place(paths, kept)
-    return replace(begun, kept=str(kept))
+        term = max(report.term, recovered.machine.term)
+        new_cluster = _begin(paths, voter, recovered.machine, term, report.cluster_id, "quorum was lost")
+        old_files_dir = data_dir / f"raft.before-{new_cluster.cluster_id[:8]}"
+        _put_in_place(paths, old_files_dir)
+    return replace(new_cluster, kept=str(old_files_dir))
 
 
 def restore(
     data_dir: Path, voter: VoterInfo, head: Header, machine: StateMachine, add_files: Callable[[], None] = lambda: None
 ) -> NewCluster:
-    """Begin a new cluster from a backup in a directory without a voter's files.
+    """Create a new cluster from a backup, in a directory that does not contain a voter's files.
 
-    `add_files` stores the artifacts of the backup. It runs first, so an interrupted restore leaves no voter that could
-    start without them, and can be repeated.
+    `add_files` stores the artifacts of the backup. It runs first, so an interrupted restore can be retried and leaves
+    no voter that could start without the artifacts.
 
-    Raises RecoveryRefused, DataDirLocked, OSError, DiskFailed.
+    Raises RecoveryRefused, DataDirLocked, OSError or DiskFailed.
     """
     paths = DataDir(data_dir)
     if paths.raft.exists() and any(paths.raft.iterdir()):
         raise RecoveryRefused(
-            f"{paths.raft} holds a voter's files already; give another --data-dir, or move them away if they may go"
+            f"{paths.raft} already contains a voter's files; use a different --data-dir, "
+            "or move the files elsewhere if they are no longer needed"
         )
     if machine.index == 0:
-        raise RecoveryRefused("the backup is of an empty cluster; start a new one instead")
+        raise RecoveryRefused("the backup contains an empty cluster; start a new cluster instead")
     data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     with paths.exclusive():
         add_files()
-        begun = _begin(paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}")
+        new_cluster = _begin(
+            paths, voter, machine, head.term, head.cluster_id, f"restored from a backup at {head.index}"
+        )
         _put_in_place(paths)
-    return begun
+    return new_cluster
 
 
 def _staging(paths: DataDir) -> DataDir:
@@ -167,10 +168,10 @@ def _complete(paths: DataDir) -> DataDir:
 
 
 def _put_in_place(paths: DataDir, kept: Path | None = None) -> None:
-    """Replace the voter's files by the new ones; the old ones go to `kept`, or away."""
-    new = _complete(paths)
-    shutil.rmtree(new.root, ignore_errors=True)
-    _staging(paths).root.rename(new.root)
+    """Replace the voter's files with the new ones. Move the old files to `kept`, or delete them if it is None."""
+    new_paths = _complete(paths)
+    shutil.rmtree(new_paths.root, ignore_errors=True)
+    _staging(paths).root.rename(new_paths.root)
     sync_directory(paths.root)
     if kept is not None:
         paths.raft.rename(kept)
@@ -180,42 +181,42 @@ def _put_in_place(paths: DataDir, kept: Path | None = None) -> None:
 
 
 def finish(data_dir: Path) -> None:
-    """Put new files in place where a crash has kept `recover` or `restore` from it. Raises OSError.
+    """Move the new files into place if a crash interrupted `recover` or `restore`. Raises OSError.
 
-    A voter that started without any would begin with an empty log.
+    Without this step, the voter would start with an empty log.
     """
     paths = DataDir(data_dir)
-    new = _complete(paths)
-    if new.raft.exists() and not paths.raft.exists():
-        new.raft.rename(paths.raft)
-        new.root.rmdir()
+    new_paths = _complete(paths)
+    if new_paths.raft.exists() and not paths.raft.exists():
+        new_paths.raft.rename(paths.raft)
+        new_paths.root.rmdir()
         sync_directory(paths.root)
 
 
 def _begin(
-    paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, why: str
+    paths: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> NewCluster:
-    """Write the new voter's files to a temporary directory, of which nothing stays when that fails."""
-    new = _staging(paths)
-    shutil.rmtree(new.root, ignore_errors=True)
+    """Write the new voter's files to a temporary directory, which is removed on failure."""
+    staging = _staging(paths)
+    shutil.rmtree(staging.root, ignore_errors=True)
     try:
-        return _write_files(new, voter, machine, term, old_cluster_id, why)
+        return _write_files(staging, voter, machine, term, old_cluster_id, reason)
     except (RaftError, OSError):
-        shutil.rmtree(new.root, ignore_errors=True)
+        shutil.rmtree(staging.root, ignore_errors=True)
         raise
 
 
 def _write_files(
-    new: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, why: str
+    staging: DataDir, voter: VoterInfo, machine: StateMachine, term: int, old_cluster_id: str, reason: str
 ) -> NewCluster:
-    new.create()
+    staging.create()
     cluster_id = secrets.token_hex(12)
     voter = msgspec.structs.replace(voter, log_id=secrets.token_hex(16))
-    machine.begin_new_cluster(cluster_id, voter, why)
+    machine.begin_new_cluster(cluster_id, voter, reason)
     frozen = freeze(machine)
-    snapshots = SnapshotDir(new.snapshots)
+    snapshots = SnapshotDir(staging.snapshots)
     snapshots.adopt(snapshots.write(frozen, header(frozen, cluster_id, (voter.node,))))
-    store = SqliteStore(new.journal)
+    store = SqliteStore(staging.journal)
     try:
         journal = Journal(store.load())
         journal.reset(machine.index, machine.term)
@@ -228,13 +229,13 @@ def _write_files(
             store.write(batch)
     finally:
         store.close()
-    sync_directory(new.raft)
+    sync_directory(staging.raft)
     rows = sum(len(rows) for rows in frozen.tables.values())
     return NewCluster(cluster_id, old_cluster_id, voter.node, machine.index, machine.term, rows)
 
 
 def facts_of(data_dir: Path) -> dict[str, str]:
-    """Term, vote, ids and the other facts in the journal of a stopped voter. Raises JournalDamaged."""
+    """Return the metadata (term, vote, IDs and so on) in a stopped voter's journal. Raises JournalDamaged."""
     store = _store(DataDir(data_dir))
     try:
         return store.facts()
@@ -243,10 +244,10 @@ def facts_of(data_dir: Path) -> dict[str, str]:
 
 
 def read_offline(data_dir: Path, index: int | None = None) -> StateMachine:
-    """The state at `index` (None: as far as is known to be committed) from snapshot and journal.
+    """Rebuild the state at `index` from the snapshot and the journal. Default: the stored commit index.
 
-    The journal's commit index may be a second old. Raises JournalDamaged, and LookupError when the state
-    at `index` cannot be had from what is here.
+    The stored commit index may be up to a second old. Raises JournalDamaged, or LookupError if the files cannot
+    reproduce the state at `index`.
     """
     paths = DataDir(data_dir)
     store = _store(paths)
@@ -255,28 +256,32 @@ def read_offline(data_dir: Path, index: int | None = None) -> StateMachine:
     finally:
         store.close()
     commit = int(stored.facts.get("commit", 1))
-    goal = commit if index is None else index
-    if goal > commit:
-        raise LookupError(f"{data_dir} knows entries as committed up to {commit}, not {goal}")
+    target_index = commit if index is None else index
+    if target_index > commit:
+        raise LookupError(
+            f"entry {target_index} is not known to be committed; the commit index in {data_dir} is {commit}"
+        )
     positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
-    usable = [p for p in positions if p[0] <= goal]
+    usable_snapshots = [p for p in positions if p[0] <= target_index]
     machine = StateMachine()
-    if usable:
-        machine = load(paths.snapshots / f"{usable[-1][0]}-{usable[-1][1]}.snap")[1]
+    if usable_snapshots:
+        machine = load(paths.snapshots / f"{usable_snapshots[-1][0]}-{usable_snapshots[-1][1]}.snap")[1]
     first = stored.entries[0][1] if stored.entries else 1
     if first > machine.index + 1:
         oldest = positions[0][0] if positions else first
-        raise LookupError(f"{data_dir} begins at entry {oldest}; the state at {goal} is no longer here")
-    for data, at, term in stored.entries:
-        if machine.index < at <= goal and data[0] != NO_OP:
+        raise LookupError(
+            f"the state at entry {target_index} has been compacted; the data in {data_dir} starts at entry {oldest}"
+        )
+    for data, entry_index, term in stored.entries:
+        if machine.index < entry_index <= target_index and data[0] != NO_OP:
             try:
-                machine.apply(at, term, data[1:])
+                machine.apply(entry_index, term, data[1:])
             except Halt as halt:
-                raise JournalDamaged(f"entry {at} in {paths.journal} cannot be applied: {halt}") from halt
+                raise JournalDamaged(f"entry {entry_index} in {paths.journal} cannot be applied: {halt}") from halt
     return machine
 
 
 def _store(paths: DataDir) -> SqliteStore:
     if not paths.journal.is_file():
-        raise JournalDamaged(f"{paths.root} holds no voter's journal ({paths.journal} is missing)")
+        raise JournalDamaged(f"{paths.root} does not contain a voter's journal ({paths.journal} is missing)")
     return SqliteStore(paths.journal, read_only=True)

@@ -1,4 +1,4 @@
-"""Snapshot files on disk: written in synced portions, renamed durably, verified when they are loaded."""
+"""Snapshot file I/O: files are written with periodic syncs, renamed atomically, and verified when loaded."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from statemachine.snapshot_format import FrozenState, Header, read, write
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-#: what is written between two syncs
+#: Number of bytes written between two syncs.
 PORTION_BYTES = 8 << 20
 
 
 class _SyncedWriter(io.BufferedWriter):
-    """Syncs after every portion: a voter's log is on the same disk, and its syncs would wait for one large one."""
+    """A writer that syncs every `PORTION_BYTES`, because one large sync would delay the Raft log on the same disk."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(io.FileIO(path, "wb"))
@@ -38,19 +38,19 @@ class _SyncedWriter(io.BufferedWriter):
 
 
 def write_snapshot(path: Path, frozen: FrozenState, header: Header) -> None:
-    """Write and sync a file under a temporary name; `rename_snapshot` follows. Raises OSError."""
+    """Write and sync a snapshot under a temporary name. Call `rename_snapshot` afterwards. Raises OSError."""
     with _SyncedWriter(path) as out:
         write(frozen, header, out)
         out.sync()
 
 
 def rename_snapshot(temporary: Path, final: Path) -> None:
-    """Give a synced file its final name, so that a crash leaves the old file or the new one. Raises OSError."""
+    """Rename a synced file atomically and durably, so a crash leaves the old file or the new one. Raises OSError."""
     temporary.replace(final)
     sync_directory(final.parent)
 
 
 def load_snapshot(path: Path) -> tuple[Header, StateMachine]:
-    """Read and verify a file. Raises SnapshotDamaged, OSError."""
+    """Read and verify a snapshot file. Raises SnapshotDamaged or OSError."""
     with path.open("rb") as source:
         return read(source)

@@ -1,6 +1,6 @@
-"""A voter fetches the snapshot that its leader offers, in parts, and installs it.
+"""Snapshot installation: a voter downloads the snapshot that its leader offers, in chunks, and installs it.
 
-A transfer goes on after a lost connection.
+A transfer resumes after a lost connection.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from statemachine.snapshot_format import Header
 if TYPE_CHECKING:
     from ringrift_cluster.raft.voter import Voter
 
-#: an unanswered request is made again after this time
+#: Time after which an unanswered chunk request is sent again.
 RETRY_S = 1.0
 
 
@@ -38,7 +38,7 @@ class _Transfer:
 
 
 class Fetch:
-    """At most one transfer at a time. A bad one is thrown away and the leader's next offer starts anew."""
+    """Downloads one snapshot at a time. A failed download is discarded and restarts with the leader's next offer."""
 
     def __init__(self, directory: Path, send: Callable[[str, Message], None]) -> None:
         self._directory = directory
@@ -46,21 +46,21 @@ class Fetch:
         self._transfer: _Transfer | None = None
 
     def want(self, peer: str, offer: OfferSnapshot, now: float) -> None:
-        """The leader offers a file that is needed here."""
-        running = self._transfer
-        if running is not None:
-            if running.complete:
-                # It is being verified in another thread.
+        """Start or resume the download of an offered snapshot that this voter needs."""
+        transfer = self._transfer
+        if transfer is not None:
+            if transfer.complete:
+                # The downloaded file is being verified in another thread.
                 return
-            same = running.offer.sha256 == offer.sha256
-            silent = now - running.asked_at > RETRY_S
-            if (same and running.peer != peer) or (silent and (same or running.peer == peer)):
-                running.peer = peer
-                self._ask(running, now)
+            is_same_file = transfer.offer.sha256 == offer.sha256
+            is_stalled = now - transfer.asked_at > RETRY_S
+            if (is_same_file and transfer.peer != peer) or (is_stalled and (is_same_file or transfer.peer == peer)):
+                transfer.peer = peer
+                self._ask(transfer, now)
                 return
-            if same or not silent:
-                # A busy leader has a newer file before the first one is here. It keeps the first one, and the entries
-                # after it, for us. Changing to the newer file each time would never end.
+            if is_same_file or not is_stalled:
+                # A busy leader creates a newer snapshot before the download finishes, but retains the old one and the
+                # entries after it. Switching to each newer snapshot could prevent the download from ever finishing.
                 return
             self.drop()
         path = self._directory / f"{offer.index}-{offer.snapshot_term}-{offer.sha256[:16]}.part"
@@ -77,7 +77,7 @@ class Fetch:
         self._send(transfer.peer, FetchPart(offer.index, offer.snapshot_term, transfer.offset))
 
     def take(self, peer: str, part: SnapshotPart, now: float) -> SnapshotFile | None:
-        """Store one part; returns the file (neither verified nor synced) once it is complete."""
+        """Store one chunk. Return the file, not yet verified or synced, once it is complete."""
         transfer = self._transfer
         if transfer is None or transfer.complete or peer != transfer.peer:
             return None
@@ -101,37 +101,37 @@ class Fetch:
         return SnapshotFile(transfer.path, offer.index, offer.snapshot_term, offer.size_bytes, offer.sha256)
 
     def drop(self) -> None:
-        """The transfer was bad, or its file was taken over, or is no longer needed."""
+        """Discard the current transfer because it failed, has been installed, or is no longer needed."""
         if self._transfer is not None:
             self._transfer.path.unlink(missing_ok=True)
             self._transfer = None
 
 
 def verified(file: SnapshotFile) -> tuple[Header, StateMachine] | None:
-    """Load a fetched file that is durable now, or None when it is not what was offered or cannot be read.
+    """Verify, load and sync a downloaded snapshot. Return None if it is corrupt or does not match the offer.
 
-    Any thread: a large file takes seconds. Raises DiskFailed.
+    This takes seconds for a large file and may run in any thread. Raises DiskFailed.
     """
     try:
         if file.path.stat().st_size != file.size_bytes or sha256_of(file.path) != file.sha256:
             return None
-        found = load(file.path)
+        snapshot = load(file.path)
         with file.path.open("rb") as stored:
             sync_descriptor(stored.fileno())
     except JournalDamaged:
         return None
     except OSError as error:
         _give_up(file.path, error)
-    return found
+    return snapshot
 
 
 def _give_up(path: Path, error: OSError) -> NoReturn:
-    trouble = trouble_with(path, error)
-    raise DiskFailed(f"storing the snapshot {path} failed: {trouble}") from trouble
+    disk_error = trouble_with(path, error)
+    raise DiskFailed(f"storing the snapshot {path} failed: {disk_error}") from disk_error
 
 
 def give(voter: Voter, peer: str, request: FetchPart) -> None:
-    """Send one part of a file to a voter that fetches it."""
+    """Send the requested chunk of a snapshot to a voter."""
     index, term, now = request.index, request.snapshot_term, voter.clock()
     data = voter.snapshots.part(index, term, request.offset, voter.config.limits.part_bytes, now)
     voter.links.send(peer, SnapshotPart(index, term, request.offset, data))
@@ -142,16 +142,16 @@ def give(voter: Voter, peer: str, request: FetchPart) -> None:
 
 
 def take(voter: Voter, peer: str, part: SnapshotPart) -> None:
-    """Store one part; a file that is whole is verified by another thread and then installed."""
+    """Store one chunk. When the file is complete, verify it in a background thread and then install it."""
     file = voter.fetch.take(peer, part, voter.clock())
     if file is None:
         return
     loaded: list[tuple[Header, StateMachine]] = []
 
     def run() -> None:
-        found = verified(file)
-        if found is not None:
-            loaded.append(found)
+        snapshot = verified(file)
+        if snapshot is not None:
+            loaded.append(snapshot)
 
     def finish() -> None:
         if loaded:
@@ -163,14 +163,17 @@ def take(voter: Voter, peer: str, part: SnapshotPart) -> None:
 
 
 def install(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
-    """Replace log and state by a verified snapshot, unless what is here is newer already."""
+    """Replace the log and the state with a verified snapshot, unless this voter has already caught up."""
     raft, membership = voter.raft, voter.membership
     unneeded = file.index <= max(raft.commit, raft.applied) or voter.journal.term_at(file.index) == file.term
     if unneeded or (head.index, head.term) != (file.index, file.term):
         voter.fetch.drop()
         return
     if membership.cluster_id and head.cluster_id != membership.cluster_id:
-        raise Diverged(f"the leader's snapshot is of cluster {head.cluster_id}, this voter of {membership.cluster_id}")
+        raise Diverged(
+            f"the leader's snapshot belongs to cluster {head.cluster_id}, "
+            f"but this voter belongs to cluster {membership.cluster_id}"
+        )
     voter.snapshots.adopt(file)
     voter.fetch.drop()
     voter.journal.reset(file.index, file.term)

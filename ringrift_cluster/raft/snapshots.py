@@ -1,7 +1,7 @@
-"""Snapshot files of a voter, `<index>-<term>.snap`, and the compaction of its log behind them.
+"""A voter's snapshot files, named `<index>-<term>.snap`, and log compaction.
 
-A file is complete and verified or not there. The same file installs at other voters, starts followers, and serves
-dumps and backups.
+A file gets its final name only when it is complete. The same file is used to catch up other voters, to initialize
+followers, and for dumps and backups.
 """
 
 from __future__ import annotations
@@ -30,19 +30,19 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 _NAME = re.compile(r"^(\d{1,20})-(\d{1,20})\.snap$")
-#: how many snapshots stay on disk, so that a transfer survives the next compaction
+#: Number of snapshots retained on disk, so that a transfer survives the next compaction.
 KEPT = 2
-#: a file stays this long after it was last read
+#: A snapshot is retained for this long after it was last read.
 FETCH_GRACE_S = 60.0
-#: superseded files are looked for this often
+#: Interval between scans for superseded snapshots.
 PRUNE_S = 10.0
-#: after a disk had no room for a snapshot, the next one begins this much later
+#: Delay before the next attempt after a snapshot failed for lack of disk space.
 PUT_OFF_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotFile:
-    """One complete file. `sha256` is of the whole file."""
+    """A complete snapshot file. `sha256` is the digest of the whole file."""
 
     path: Path
     index: int
@@ -52,7 +52,7 @@ class SnapshotFile:
 
 
 class SnapshotDir:
-    """The directory and what lies in it. Only the consensus thread calls `adopt` and `superseded`."""
+    """The snapshot directory of a voter. Only the consensus thread calls `adopt` and `superseded`."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -67,12 +67,12 @@ class SnapshotDir:
         return self.directory / f"{index}-{term}.snap"
 
     def positions(self) -> list[tuple[int, int]]:
-        """(index, term) of the files present, oldest first."""
-        found = (_NAME.match(p.name) for p in self.directory.iterdir())
-        return sorted((int(m[1]), int(m[2])) for m in found if m)
+        """Return the (index, term) of each snapshot on disk, oldest first."""
+        matches = (_NAME.match(p.name) for p in self.directory.iterdir())
+        return sorted((int(m[1]), int(m[2])) for m in matches if m)
 
     def open(self) -> tuple[Header, StateMachine] | None:
-        """Load the newest file, or None when there is none. Raises JournalDamaged for a bad one."""
+        """Load the newest snapshot, or return None if there is none. Raises JournalDamaged if it is corrupt."""
         for stray in (*self.directory.glob("*.part"), *self.directory.glob("*.tmp")):
             stray.unlink()
         positions = self.positions()
@@ -82,46 +82,49 @@ class SnapshotDir:
         path = self.path(index, term)
         header, machine = load(path)
         if (header.index, header.term) != (index, term):
-            raise JournalDamaged(f"the snapshot {path} is of position {header.index}-{header.term}; {REPAIR}")
+            raise JournalDamaged(
+                f"the header of the snapshot {path} has position {header.index}-{header.term}, "
+                f"which does not match the file name; {REPAIR}"
+            )
         self._latest = SnapshotFile(path, index, term, path.stat().st_size, sha256_of(path))
         return header, machine
 
     def write(self, frozen: FrozenState, header: Header) -> SnapshotFile:
-        """Write a temporary file and sync it (any thread). `adopt` gives it its name."""
+        """Write and sync a temporary snapshot file for `adopt` to rename. This may run in any thread."""
         path = self.directory / f"{header.index}-{header.term}.tmp"
         try:
             write_snapshot(path, frozen, header)
         except OSError as error:
             with contextlib.suppress(OSError):
                 path.unlink(missing_ok=True)
-            trouble = trouble_with(path, error)
-            raise DiskFailed(f"writing the snapshot {path} failed: {trouble}") from trouble
+            disk_error = trouble_with(path, error)
+            raise DiskFailed(f"writing the snapshot {path} failed: {disk_error}") from disk_error
         return SnapshotFile(path, header.index, header.term, path.stat().st_size, sha256_of(path))
 
     def adopt(self, file: SnapshotFile) -> SnapshotFile:
-        """Rename a synced file to its final name, durably, and make it the latest."""
+        """Durably rename a synced file to its final name, and make it the latest snapshot if it is the newest."""
         final = self.path(file.index, file.term)
         try:
             rename_snapshot(file.path, final)
         except OSError as error:
-            trouble = trouble_with(final, error)
-            raise DiskFailed(f"keeping the snapshot {final} failed: {trouble}") from trouble
+            disk_error = trouble_with(final, error)
+            raise DiskFailed(f"renaming the snapshot to {final} failed: {disk_error}") from disk_error
         adopted = SnapshotFile(final, file.index, file.term, file.size_bytes, file.sha256)
         if self._latest is None or adopted.index > self._latest.index:
             self._latest = adopted
         return adopted
 
     def superseded(self, now: float) -> list[Path]:
-        """Old files that nobody fetches. Another thread removes them, since that takes long for a large file."""
-        found = []
+        """Return the old snapshots that are not in use. Another thread deletes them, which is slow for large files."""
+        paths = []
         for index, term in self.positions()[:-KEPT]:
             if now - self._fetched_at.get((index, term), -FETCH_GRACE_S) >= FETCH_GRACE_S:
                 self._fetched_at.pop((index, term), None)
-                found.append(self.path(index, term))
-        return found
+                paths.append(self.path(index, term))
+        return paths
 
     def part(self, index: int, term: int, offset: int, length: int, now: float) -> bytes:
-        """Bytes of a snapshot for a voter that fetches it; empty when the file is not here or cannot be read now."""
+        """Return a chunk of a snapshot, or empty bytes if the file is missing or currently unreadable."""
         try:
             with self.path(index, term).open("rb") as source:
                 source.seek(offset)
@@ -135,7 +138,7 @@ class SnapshotDir:
         return data
 
     def hold(self, file: SnapshotFile, now: float) -> None:
-        """Keep a file for a reader that was just given its name."""
+        """Protect a snapshot from deletion for `FETCH_GRACE_S`, because its path was just given to a reader."""
         self._fetched_at[(file.index, file.term)] = now
 
 
@@ -144,12 +147,12 @@ def load(path: Path) -> tuple[Header, StateMachine]:
     try:
         return load_snapshot(path)
     except SnapshotDamaged as error:
-        raise JournalDamaged(f"the snapshot {path} is damaged: {error}; {REPAIR}") from error
+        raise JournalDamaged(f"the snapshot {path} is corrupt: {error}; {REPAIR}") from error
 
 
 @dataclass(slots=True)
 class BackgroundTask:
-    """Work for another thread. `run` first, anywhere; then `finish` on the consensus thread."""
+    """A task for a worker thread. `run` executes there, and then `finish` executes on the consensus thread."""
 
     run: Callable[[], None]
     finish: Callable[[], None] = lambda: None
@@ -157,36 +160,35 @@ class BackgroundTask:
 
 @dataclass(slots=True)
 class Compaction:
-    """When a voter wrote its last snapshot, and who waits for or reads one."""
+    """A voter's log compaction state, including pending snapshot requests and active downloads."""
 
-    #: where the last snapshot began, and the bytes applied since
+    #: The index of the last snapshot that was started, and the number of bytes applied since then.
     base: int
     applied_bytes: int = 0
     running: bool = False
-    #: the oldest index that will do, and who waits for it
+    #: Pending snapshot requests, as (minimum acceptable index, callback).
     asked: list[tuple[int, Callable[[SnapshotFile | Stale], None]]] = field(default_factory=list)
-    #: why the last one could not be written, until one is
+    #: The error from the last failed snapshot. It is cleared when a snapshot succeeds.
     trouble: str = ""
-    #: none is begun before this time
+    #: No snapshot is started before this time.
     put_off_until: float = 0.0
     pruned_at: float = 0.0
-    #: the file that each voter began to fetch last
+    #: The (index, term) of the snapshot that each voter most recently started to download.
     fetched: dict[str, tuple[int, int]] = field(default_factory=dict)
-    #: the index of the file that each voter read from last, and when
+    #: The index of the snapshot that each voter last read from, and the time of that read.
     reading: dict[str, tuple[int, float]] = field(default_factory=dict)
 
     def rebase(self, index: int) -> None:
-        """A snapshot at `index` begins, or was installed."""
+        """Reset the compaction counters because a snapshot at `index` was started or installed."""
         self.base = index
         self.applied_bytes = 0
 
 
 def want(voter: Voter, max_behind: int, done: Callable[[SnapshotFile | Stale], None]) -> None:
-    """Call `done` with a file at most `max_behind` entries old, making one when there is none.
+    """Call `done` with a snapshot that is at most `max_behind` entries old, creating one if necessary.
 
-    With Stale when the disk has no room for one.
-
-    The entries after the file are still buffered, so a reader can go on from it.
+    The entries after the snapshot are still buffered, so a reader can continue from it. If the disk has no space for a
+    snapshot, `done` receives Stale.
     """
     latest, machine = voter.snapshots.latest, voter.machine
     if latest is not None and voter.buffer.since(latest.index, 1) is None:
@@ -201,16 +203,23 @@ def want(voter: Voter, max_behind: int, done: Callable[[SnapshotFile | Stale], N
 
 
 def compact(voter: Voter, now: float) -> None:
-    """Begin a snapshot when one is due or asked for. Run at the end of each turn."""
+    """Start a snapshot if one is due or has been requested. Call this at the end of each turn."""
     compaction, limits, index = voter.compaction, voter.config.limits, voter.machine.index
-    since = index - compaction.base
-    # Voters take turns by their place in the list, and a leader waits longest.
-    before = sum(1 for name in voter.membership.voters if name < voter.node_id)
-    slack = 1.0 + 0.15 * before + (0.75 if voter.raft.role == LEADER else 0.0)
-    due = since >= limits.snapshot_entries * slack or compaction.applied_bytes >= limits.snapshot_bytes * slack
-    # An empty state has no index to name a file by: the caller waits for the first entry.
-    asked = bool(compaction.asked) and index > 0
-    if ((due and since > 0) or asked) and not compaction.running and now >= compaction.put_off_until:
+    new_entry_count = index - compaction.base
+    # Stagger the voters' snapshots by their position in the configuration. The leader waits longest.
+    position = sum(1 for name in voter.membership.voters if name < voter.node_id)
+    threshold_factor = 1.0 + 0.15 * position + (0.75 if voter.raft.role == LEADER else 0.0)
+    is_due = (
+        new_entry_count >= limits.snapshot_entries * threshold_factor
+        or compaction.applied_bytes >= limits.snapshot_bytes * threshold_factor
+    )
+    # An empty state has no index for the file name, so the request waits for the first entry.
+    is_requested = bool(compaction.asked) and index > 0
+    if (
+        ((is_due and new_entry_count > 0) or is_requested)
+        and not compaction.running
+        and now >= compaction.put_off_until
+    ):
         _begin(voter)
     if now - compaction.pruned_at > PRUNE_S:
         compaction.pruned_at = now
@@ -218,10 +227,10 @@ def compact(voter: Voter, now: float) -> None:
 
 
 def _begin(voter: Voter) -> None:
-    """Freeze the tables here, let another thread write them, then drop the entries behind."""
+    """Freeze the state, write it in a background thread, and then compact the log."""
     compaction, machine, snapshots = voter.compaction, voter.machine, voter.snapshots
     compaction.running = True
-    before = (compaction.base, compaction.applied_bytes)
+    previous_counters = (compaction.base, compaction.applied_bytes)
     compaction.rebase(machine.index)
     frozen = freeze(machine)
     voters = tuple(sorted(of_state(machine.state).names)) or voter.membership.voters
@@ -232,8 +241,8 @@ def _begin(voter: Voter) -> None:
         try:
             written.append(snapshots.write(frozen, head))
         except DiskFailed as error:
-            trouble = trouble_behind(error, snapshots.directory)
-            if trouble is None or not trouble.passes:
+            disk_error = trouble_behind(error, snapshots.directory)
+            if disk_error is None or not disk_error.passes:
                 raise
             compaction.trouble = str(error)
 
@@ -241,23 +250,23 @@ def _begin(voter: Voter) -> None:
         compaction.running = False
         frozen.release()
         if not written:
-            # The log has all of it. It only grows until there is a snapshot.
+            # No data is lost, because the log still has every entry. The log grows until a snapshot succeeds.
             log.error("event=snapshot_put_off voter=%s detail=%s", voter.node_id, compaction.trouble)
-            compaction.base = before[0]
-            compaction.applied_bytes += before[1]
+            compaction.base = previous_counters[0]
+            compaction.applied_bytes += previous_counters[1]
             compaction.put_off_until = voter.clock() + PUT_OFF_S
-            refused, compaction.asked = compaction.asked, []
-            for _, done in refused:
+            failed_requests, compaction.asked = compaction.asked, []
+            for _, done in failed_requests:
                 done(Stale(compaction.trouble))
             return
         compaction.trouble = ""
         voter.counters.snapshots_written += 1
         file = _adopt(voter, written[0])
         snapshots.hold(file, voter.clock())
-        # A file that was begun before it was asked for may be too old; the next turn begins another one.
-        served = [done for oldest, done in compaction.asked if file.index >= oldest]
-        compaction.asked = [(oldest, done) for oldest, done in compaction.asked if file.index < oldest]
-        for done in served:
+        # A snapshot that was started before a request may be too old for it. The next turn then starts a new one.
+        callbacks = [done for min_index, done in compaction.asked if file.index >= min_index]
+        compaction.asked = [(min_index, done) for min_index, done in compaction.asked if file.index < min_index]
+        for done in callbacks:
             done(file)
 
     voter.background.append(BackgroundTask(run, finish))
@@ -266,7 +275,7 @@ def _begin(voter: Voter) -> None:
 def _adopt(voter: Voter, written: SnapshotFile) -> SnapshotFile:
     latest = voter.snapshots.latest
     if latest is not None and latest.index >= written.index:
-        # It was already here, or a newer one was installed meanwhile.
+        # This snapshot already exists, or a newer one was installed in the meantime.
         _remove(voter, [written.path])
         return latest
     file = voter.snapshots.adopt(written)
@@ -283,7 +292,7 @@ def _prune(voter: Voter, now: float) -> None:
 
 
 def _remove(voter: Voter, files: list[Path]) -> None:
-    """Have another thread remove files: 80 ms for one of 300 MB. One that cannot be removed is found again."""
+    """Delete files in a background thread, because 300 MB take 80 ms. The next scan retries failed deletions."""
 
     def run() -> None:
         for file in files:
@@ -297,7 +306,7 @@ def _remove(voter: Voter, files: list[Path]) -> None:
 
 
 def _drop_entries(voter: Voter, snapshot_index: int) -> None:
-    """Drop the entries before the snapshot, except the latest: a voter that was away for a moment needs only those."""
+    """Discard the entries before the snapshot, except for a tail that lets a briefly disconnected voter catch up."""
     journal, limits = voter.journal, voter.config.limits
     keep_from = max(journal.first_index, snapshot_index - limits.tail_entries)
     size = 0
@@ -307,17 +316,17 @@ def _drop_entries(voter: Voter, snapshot_index: int) -> None:
             keep_from = index
             break
     if journal.size_bytes <= limits.fetched_tail_bytes:
-        # Without the entries that follow it, the file would be of no use to a voter that has fetched it.
-        since = voter.clock() - FETCH_GRACE_S
-        keep_from = min([keep_from, *(index for index, at in voter.compaction.reading.values() if at > since)])
+        # A voter that is downloading a snapshot also needs the entries that follow that snapshot.
+        cutoff = voter.clock() - FETCH_GRACE_S
+        keep_from = min([keep_from, *(index for index, at in voter.compaction.reading.values() if at > cutoff)])
     if keep_from > journal.first_index:
         journal.drop_before(keep_from)
 
 
 def check_source(voter: Voter, peer: str, index: int, term: int) -> None:
-    """A voter fetches a file from its beginning; for the second time, the first copy was no good there.
+    """Verify the latest snapshot if a voter downloads it a second time, which suggests that the first copy was bad.
 
-    The file may have rotted here since it was verified: look at it, and write another one if so.
+    The file may have become corrupt since it was last verified. In that case, request a new snapshot.
     """
     latest, compaction = voter.snapshots.latest, voter.compaction
     if compaction.fetched.get(peer) != (index, term):
@@ -325,17 +334,17 @@ def check_source(voter: Voter, peer: str, index: int, term: int) -> None:
         return
     if latest is None or (latest.index, latest.term) != (index, term):
         return
-    found: list[str] = []
+    digests: list[str] = []
 
     def run() -> None:
         try:
-            found.append(sha256_of(latest.path) if latest.path.exists() else "")
+            digests.append(sha256_of(latest.path) if latest.path.exists() else "")
         except OSError as error:
             log.warning("event=snapshot_not_checked reason=%s", trouble_with(latest.path, error))
 
     def finish() -> None:
-        if found and found[0] != latest.sha256:
-            log.error('event=snapshot_rotten file=%s detail="another one is written"', latest.path)
+        if digests and digests[0] != latest.sha256:
+            log.error('event=snapshot_rotten file=%s detail="the file is corrupt; writing a new snapshot"', latest.path)
             compaction.asked.append((voter.machine.index, lambda file: None))
 
     voter.background.append(BackgroundTask(run, finish))

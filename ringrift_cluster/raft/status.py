@@ -1,4 +1,4 @@
-"""What a voter publishes about itself: its status, counters for the metrics, and log lines about leader and quorum."""
+"""A voter's published status, its metrics counters, and log messages about leader and quorum loss."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: how old the ages in the published status may be
+#: Maximum interval between updates of the published status.
 PUBLISH_S = 0.05
-#: when the last turn is longer ago than this, the ages in the status grow by it
+#: If the published status is at least this old, its age is added to the reported leader contact age.
 LATE_MS = 250
 
 
 @dataclass(slots=True)
 class Counters:
-    """Plain counters for the metrics. One thread writes; readers may see them a moment late."""
+    """Counters for the metrics. Only one thread writes them, and readers may see slightly stale values."""
 
     frames_in: int = 0
     frames_out: int = 0
     bytes_in: int = 0
     bytes_out: int = 0
     connections: int = 0
-    #: messages, greetings and proposals turned away, by reason
+    #: Number of rejected messages, handshakes and proposals, by reason.
     refusals: Counter[str] = field(default_factory=Counter)
     fsyncs: int = 0
     fsync_s: float = 0.0
@@ -42,13 +42,13 @@ class Counters:
     snapshots_written: int = 0
     snapshots_installed: int = 0
     turns: int = 0
-    #: longest time the consensus thread was busy in one turn, without waiting for the disk
+    #: Longest time that the consensus thread spent in one turn, excluding disk syncs.
     turn_max_s: float = 0.0
-    #: longest time a 20 ms timer came late
+    #: Longest delay of the 20 ms tick timer.
     stall_max_s: float = 0.0
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the counter values by metric name."""
         return {
             "raft_frames_in_total": self.frames_in,
             "raft_frames_out_total": self.frames_out,
@@ -70,20 +70,20 @@ class Counters:
 
 @dataclass(slots=True)
 class Published:
-    """The status as of the end of a turn, and when that was."""
+    """The status at the end of a turn, and the time at which it was published."""
 
     status: ReplicaStatus
     at: float
 
 
 def is_ready(voter: Voter) -> bool:
-    """Whether an entry of the present term is committed and applied here."""
+    """Return whether a leader is known and this voter has applied an entry of the current term."""
     return prevote.leader_of(voter) is not None and voter.journal.term_at(voter.raft.applied) == voter.raft.term
 
 
 def contact_age_s(voter: Voter, now: float) -> float:
-    """Time since the leader was last heard; on the leader, since a quorum last answered."""
-    # What is known here is kept when the connections break.
+    """Return the seconds since the last contact with the leader or, on the leader, since a quorum last responded."""
+    # Keep the latest contact time even after the connections are lost.
     voter.contact_at = max(voter.contact_at, _last_contact(voter, now))
     return max(0.0, now - voter.contact_at) if voter.contact_at > 0 else NEVER_MS / 1000
 
@@ -98,16 +98,16 @@ def _last_contact(voter: Voter, now: float) -> float:
 
 
 def voters_heard(voter: Voter, now: float) -> tuple[str, ...]:
-    """Voters that answered lately: as the leader knows, elsewhere the connected ones."""
-    heard = voter.connected_peers
+    """Return the reachable voters: on the leader, those that responded recently, and otherwise the connected ones."""
+    reachable = voter.connected_peers
     if voter.raft.role == LEADER:
-        since = now - voter.timing.election_min_s
-        heard = {peer for peer, at in voter.raft.answered_at.items() if at > since}
-    return tuple(sorted({voter.node_id, *heard}.intersection(voter.membership.voters)))
+        cutoff = now - voter.timing.election_min_s
+        reachable = {peer for peer, at in voter.raft.answered_at.items() if at > cutoff}
+    return tuple(sorted({voter.node_id, *reachable}.intersection(voter.membership.voters)))
 
 
 def publish(voter: Voter, now: float) -> None:
-    """Renew the status when something in it changed; ages and who was heard may be 50 ms old."""
+    """Publish the status if it has changed. Contact ages and voter reachability may be up to 50 ms old."""
     old, raft = voter.published.status, voter.raft
     changed = (old.applied, old.commit, old.term) != (raft.applied, raft.commit, raft.term)
     if changed or old.leader_id != prevote.leader_of(voter) or now - voter.published.at >= PUBLISH_S:
@@ -115,7 +115,7 @@ def publish(voter: Voter, now: float) -> None:
 
 
 def of(voter: Voter) -> Published:
-    """The present status."""
+    """Return the voter's current status."""
     now, raft, membership = voter.clock(), voter.raft, voter.membership
     halted = voter.halted
     role = {LEADER: "leader", CANDIDATE: "candidate"}.get(raft.role, "voter")
@@ -144,7 +144,10 @@ def of(voter: Voter) -> Published:
 
 
 def aged(voter: Voter) -> ReplicaStatus:
-    """The status for other threads. While the consensus thread is blocked (on its disk, say), contact times age on."""
+    """Return the status for other threads.
+
+    The leader contact age keeps increasing while the consensus thread is blocked, for example on the disk.
+    """
     published = voter.published
     late_ms = int((voter.clock() - published.at) * 1000)
     if late_ms < LATE_MS or published.status.halted is not None:
@@ -152,22 +155,22 @@ def aged(voter: Voter) -> ReplicaStatus:
     return replace(published.status, contact_age_ms=min(published.status.contact_age_ms + late_ms, NEVER_MS))
 
 
-#: an election takes a second or two; what lasts longer is worth a word
+#: An election takes 1 to 2 seconds, so a missing leader or voter is logged only after this longer delay.
 PATIENCE_S = 5.0
 
 
 class QuorumLog:
-    """Logs that leader or quorum are missing once when it lasts, and once when it ends."""
+    """Logs one message when the leader or a voter has been unreachable for `PATIENCE_S`, and one on recovery."""
 
     def __init__(self, now: float) -> None:
-        #: when a leader was known last, or when the voter began
+        #: When a leader was last known, or when the voter started.
         self._led_at = now
         self._leader_missed = False
-        #: on the leader, by voter that is not heard: since when; and whether that was logged
+        #: On the leader: since when each unreachable voter has been unreachable, and whether that has been logged.
         self._silent: dict[str, tuple[float, bool]] = {}
 
     def poll(self, status: ReplicaStatus, now: float) -> None:
-        """Compare the present status with what was seen before."""
+        """Compare the current status with the previous observations, and log lasting changes."""
         if status.leader_id is None and status.halted is None and status.role != "learner":
             self._watch_leader(status, now)
         else:
@@ -188,20 +191,20 @@ class QuorumLog:
     def _watch_leader(self, status: ReplicaStatus, now: float) -> None:
         if not self._leader_missed and now - self._led_at > PATIENCE_S:
             self._leader_missed = True
-            why = why_no_leader(status.voters, {status.node_id, *status.voters_heard})
-            log.error("event=no_leader voter=%s term=%d detail=%s", status.node_id, status.term, why)
+            reason = why_no_leader(status.voters, {status.node_id, *status.voters_heard})
+            log.error("event=no_leader voter=%s term=%d detail=%s", status.node_id, status.term, reason)
 
     def _watch_voters(self, status: ReplicaStatus, now: float) -> None:
-        """Only the leader hears all voters, so only it can tell which one is silent."""
-        silent = set(status.voters).difference(status.voters_heard)
-        for voter in sorted(silent):
+        """Log voters that become unreachable or recover. Only the leader receives responses from every voter."""
+        unreachable = set(status.voters).difference(status.voters_heard)
+        for voter in sorted(unreachable):
             since, logged = self._silent.setdefault(voter, (now, False))
             if not logged and now - since > PATIENCE_S:
                 self._silent[voter] = (since, True)
                 log.warning(
                     "event=voter_silent voter=%s heard=%d of=%d", voter, len(status.voters_heard), len(status.voters)
                 )
-        for voter in sorted(self._silent.keys() - silent):
+        for voter in sorted(self._silent.keys() - unreachable):
             since, logged = self._silent.pop(voter)
             if logged and voter in status.voters:
                 log.warning("event=voter_heard voter=%s after_s=%.1f", voter, now - since)

@@ -1,6 +1,7 @@
-"""The connections between voters: length-prefixed msgpack frames on TCP, known peers only, one connection a pair.
+"""Connections between voters: length-prefixed msgpack frames over TCP, with one connection per pair of known peers.
 
-The voter whose id sorts first dials; if it does not (it has not heard of the other yet), the other one does.
+The voter whose node ID sorts first opens the connection. If it does not, because it does not know the other voter yet,
+the other voter connects instead.
 """
 
 from __future__ import annotations
@@ -40,24 +41,24 @@ from statemachine.errors import UNDECODABLE
 log = logging.getLogger(__name__)
 
 HANDSHAKE_S = 5.0
-#: a connection that says nothing for this long is dead (pings go out every second)
+#: A connection is closed if it receives nothing for this long. Pings are sent every second.
 SILENCE_S = 5.0
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 0.5
-#: what a dialler gets from a voter without TLS (while a cluster moves to TLS)
+#: The errors raised when connecting with TLS to a voter that does not use TLS yet.
 NO_TLS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
-#: the voter whose id sorts second dials only when the first one has not for this long
+#: How long the voter whose node ID sorts second waits for the other voter to connect first.
 LET_DIAL_S = 1.0
 BACKLOG = 1024
 
 
-#: what may be read ahead of one connection, an unauthenticated one included, is about twice this
+#: A connection, even an unauthenticated one, buffers up to about twice this many unread bytes.
 READ_LIMIT = 128 * 1024
 
 
 class LinkProtocol(asyncio.StreamReaderProtocol):
-    """A connection that is read as a stream during the handshake, and by a callback after it.
+    """A protocol that provides a stream during the handshake and delivers data to a callback afterwards.
 
-    A task that reads costs two turns of the loop for each message, and a command takes half a dozen messages.
+    A reader task would cost two event loop iterations per message, and each command takes about six messages.
     """
 
     def __init__(self) -> None:
@@ -79,30 +80,32 @@ class LinkProtocol(asyncio.StreamReaderProtocol):
         super().data_received(data)
 
     async def hand_over(self, receiver: Callable[[bytes], None], read_bytes: int) -> None:
-        """Give `receiver` what was fed to the reader beyond `read_bytes`, and then all that arrives until the end."""
-        ahead = self._fed_bytes - read_bytes
-        if ahead:
-            # It is there already, so this does not wait, and nothing arrives before it.
-            receiver(await self.reader.readexactly(ahead))
+        """Pass `receiver` the data buffered after the first `read_bytes`, and all later data until the connection
+        closes.
+        """
+        unread_bytes = self._fed_bytes - read_bytes
+        if unread_bytes:
+            # The data is already buffered, so this read does not block and no newer data can overtake it.
+            receiver(await self.reader.readexactly(unread_bytes))
         self._receiver = receiver
         await self.reader.read()
 
 
 class Link:
-    """One established connection. Its frames carry codes if there is a secret and no TLS."""
+    """An established connection. Its frames carry MACs if there is a cluster secret and TLS is not used."""
 
     __slots__ = ("buffer", "heard_at", "inbound", "outbound", "writer")
 
     def __init__(self, writer: asyncio.StreamWriter, now: float, macs: tuple[FrameMac, FrameMac] | None) -> None:
         self.writer = writer
-        #: the beginning of a frame
+        #: The bytes received so far of an incomplete frame.
         self.buffer = bytearray()
         self.heard_at = now
         self.outbound = macs[0] if macs else None
         self.inbound = macs[1] if macs else None
 
     def frames(self, chunk: bytes) -> Iterator[bytes]:
-        """The frames that `chunk` completes. Raises HandshakeFailed with the reason to count."""
+        """Yield the frames that `chunk` completes. Raises HandshakeFailed with the reason code for a bad frame."""
         buffer, inbound = self.buffer, self.inbound
         mac_bytes = 0 if inbound is None else MAC_BYTES
         buffer += chunk
@@ -122,14 +125,14 @@ class Link:
         del buffer[:start]
 
     def write(self, data: bytes) -> int:
-        """Send one frame; returns the bytes it took."""
+        """Send one frame and return the number of bytes written."""
         mac = b"" if self.outbound is None else self.outbound.next(data)
         self.writer.write(b"".join((len(data).to_bytes(4, "big"), data, mac)))
         return 4 + len(data) + len(mac)
 
 
 class TransportOwner(Greeter, Protocol):
-    """What the transport asks of its voter and tells it; all on the transport's loop."""
+    """The voter callbacks that the transport invokes on its event loop."""
 
     def connected(self, peer: str) -> None: ...
 
@@ -139,7 +142,7 @@ class TransportOwner(Greeter, Protocol):
 
 
 class Transport:
-    """The links of one voter. `send` never blocks; what cannot be sent is dropped and Raft repeats it."""
+    """The connections of one voter. `send` never blocks: it drops undeliverable messages, and Raft retries them."""
 
     def __init__(
         self,
@@ -151,10 +154,10 @@ class Transport:
         owner: TransportOwner,
         elsewhere: Mapping[str, str] | None = None,
     ) -> None:
-        """`elsewhere` are further addresses for peers that do not answer at the one in the log."""
+        """Initialize the transport. `elsewhere` contains fallback addresses for unreachable peers."""
         self._node_id = node_id
         self._bind = bind
-        #: peers to keep a connection to, and those of them that a task is at
+        #: The addresses of the peers to stay connected to. `_dialing` contains the peers that have a connection task.
         self._addresses: dict[str, str] = {}
         self._elsewhere = elsewhere or {}
         self._dialing: set[str] = set()
@@ -169,32 +172,32 @@ class Transport:
         self._listeners: list[socket.socket] = []
         self._encoded: tuple[tuple[int, ...], bytes] | None = None
         self._stopping = False
-        #: the first failure of a task, for the voter to stop on
+        #: The first exception raised by a task. The voter stops when this is set.
         self.failure: BaseException | None = None
 
     async def start(self) -> None:
-        """Listen; `reach` says whom to dial. Raises PortTaken."""
+        """Start listening. Call `reach` to set the peers to connect to. Raises PortTaken."""
         host, port = split_address(self._bind)
         try:
             await self._listen(host, port)
         except OSError as error:
             if isinstance(error, socket.gaierror) or error.errno == errno.EADDRNOTAVAIL:
                 raise PortTaken(
-                    f"the raft address {self._bind} of {self._node_id} is not an address of this machine "
+                    f"the Raft address {self._bind} of {self._node_id} is not an address of this machine "
                     f"({error.strerror}); check --bind"
                 ) from error
             if error.errno not in (errno.EADDRINUSE, errno.EACCES):
                 raise
             raise PortTaken(
-                f"the raft address {self._bind} of {self._node_id} cannot be used ({error.strerror}); "
-                "stop the process that listens there, or configure another port"
+                f"cannot listen on the Raft address {self._bind} of {self._node_id} ({error.strerror}); "
+                "stop the process that is using the port, or configure another port"
             ) from error
         for listener in self._listeners:
             self._spawn(accept(listener, self._counters.refusals, self._admit))
         self._spawn(self._keep_alive())
 
     def reach(self, addresses: Mapping[str, str]) -> None:
-        """Keep connections to these peers; one that is left out keeps the connection it has until that ends."""
+        """Maintain connections to these peers. Existing connections to other peers stay open but are not reopened."""
         self._addresses = dict(addresses)
         for peer in sorted(self._addresses.keys() - self._dialing):
             self._dialing.add(peer)
@@ -204,8 +207,8 @@ class Transport:
         return name in self._addresses
 
     async def _listen(self, host: str, port: int) -> None:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        for family, kind, protocol, _, address in dict.fromkeys(found):
+        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        for family, kind, protocol, _, address in dict.fromkeys(address_infos):
             listener = socket.socket(family, kind, protocol)
             self._listeners.append(listener)
             listener.setblocking(False)
@@ -224,8 +227,8 @@ class Transport:
             listener.close()
         self._listeners.clear()
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
-        task = asyncio.get_running_loop().create_task(work)
+    def _spawn(self, coroutine: Coroutine[None, None, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return task
@@ -236,7 +239,7 @@ class Transport:
             self.failure = task.exception()
 
     async def stop(self) -> None:
-        """Close everything; returns when no task is left."""
+        """Close all connections and listeners, and wait for the tasks to finish."""
         self._stopping = True
         for link in list(self._links.values()):
             link.writer.close()
@@ -247,7 +250,7 @@ class Transport:
             await asyncio.wait(tasks, timeout=5.0)
         self._stop_listening()
 
-    # Out
+    # Sending
 
     def send(self, peer: str, message: Message) -> None:
         link = self._links.get(peer)
@@ -263,7 +266,7 @@ class Transport:
     def _encode(self, message: Message) -> bytes:
         if not isinstance(message, AppendEntries) or not message.entries:
             return encode(message)
-        # The library builds one message a peer; equal ones are encoded once.
+        # pysyncobj builds a separate message for each peer. Encode identical messages only once.
         key = (
             message.term,
             message.commit,
@@ -276,44 +279,46 @@ class Transport:
             self._encoded = (key, encode(message))
         return self._encoded[1]
 
-    # In
+    # Connecting and receiving
 
-    def _admit(self, taken: socket.socket, origin: str) -> None:
+    def _admit(self, client_socket: socket.socket, origin: str) -> None:
         task: asyncio.Task[None] | None = None
         connection = PendingConnection(origin, lambda: task is not None and task.cancel())
-        task = self._spawn(self._serve(taken, connection))
+        task = self._spawn(self._serve(client_socket, connection))
 
         def gone(_: asyncio.Task[None]) -> None:
-            # A cancelled task keeps its traceback, and that keeps this connection: in a reference cycle the buffers of
-            # TLS would wait for the garbage collector, which runs seldom in a process with a large state.
+            # A cancelled task references its traceback, which references this connection. Break the cycle so that the
+            # TLS buffers are freed without the garbage collector, which rarely runs in a process with a large state.
             nonlocal task
             task = None
-            # Here and not in the task: one that is cancelled before it began runs no `finally`.
+            # Clean up here, because a task that is cancelled before it starts does not run its `finally` blocks.
             self._pending.remove(connection)
-            taken.close()
+            client_socket.close()
 
         task.add_done_callback(gone)
-        replaced = self._pending.add(connection)
-        if replaced is not None:
+        evicted = self._pending.add(connection)
+        if evicted is not None:
             self._counters.refusals["too_many_strangers"] += 1
-            replaced.close()
+            evicted.close()
 
-    async def _serve(self, taken: socket.socket, pending: PendingConnection) -> None:
+    async def _serve(self, client_socket: socket.socket, pending: PendingConnection) -> None:
         tls = self._security.server_tls() if self._security.server_tls else None
         try:
-            transport, wire = await connect(taken, LinkProtocol, tls, HANDSHAKE_S, clear_too=self._security.clear_too)
+            transport, protocol = await connect(
+                client_socket, LinkProtocol, tls, HANDSHAKE_S, clear_too=self._security.clear_too
+            )
         except (OSError, TimeoutError) as error:
             self._counters.refusals["tls"] += 1
             log.debug("event=link_refused origin=%s reason=%s", pending.origin, error)
             return
-        await self._run(wire, transport, None, pending)
+        await self._run(protocol, transport, None, pending)
 
     async def _dial(self, peer: str) -> None:
         wait_s = RETRY_MIN_S
         failures = 0
         while not self._stopping and peer in self._addresses:
             if peer < self._node_id and peer not in self._links:
-                # It dials us, unless it has not heard of us yet.
+                # The peer should open the connection, unless it does not know this voter yet.
                 await asyncio.sleep(LET_DIAL_S)
             if peer in self._links:
                 await asyncio.sleep(RETRY_MAX_S)
@@ -325,61 +330,61 @@ class Transport:
                 address = self._elsewhere.get(peer, address)
             tls = self._security.client_tls() if self._security.client_tls else None
             try:
-                transport, wire = await self._open(*split_address(address), tls)
+                transport, protocol = await self._open(*split_address(address), tls)
             except (OSError, TimeoutError):
                 established = False
             else:
-                established = await self._run(wire, transport, peer)
+                established = await self._run(protocol, transport, peer)
             failures = 0 if established else failures + 1
             wait_s = RETRY_MIN_S if established else min(2 * wait_s, RETRY_MAX_S)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1.0))
         self._dialing.discard(peer)
 
     async def _open(self, host: str, port: int, tls: ssl.SSLContext | None) -> tuple[asyncio.Transport, LinkProtocol]:
-        """Connect to a voter; while a cluster moves to TLS, without it if the voter does not speak it."""
-        wire = LinkProtocol()
+        """Connect to a voter. During a migration to TLS, fall back to plain TCP if the voter does not support TLS."""
+        protocol = LinkProtocol()
         try:
             async with asyncio.timeout(HANDSHAKE_S):
-                with aborted_on_cancel(wire):
-                    return await asyncio.get_running_loop().create_connection(lambda: wire, host, port, ssl=tls)
+                with aborted_on_cancel(protocol):
+                    return await asyncio.get_running_loop().create_connection(lambda: protocol, host, port, ssl=tls)
         except NO_TLS:
             if tls is None or not self._security.clear_too:
                 raise
-        # At once: a voter that stops resets connections too, and after a pause it may be back and speak TLS.
+        # Retry immediately. A stopping voter also resets connections, and after a delay it could be back with TLS.
         return await self._open(host, port, None)
 
     async def _run(
         self,
-        wire: LinkProtocol,
+        protocol: LinkProtocol,
         transport: asyncio.Transport,
         dialed: str | None,
         pending: PendingConnection | None = None,
     ) -> bool:
-        """Greet, then read until the connection ends; whether it was ever established."""
+        """Perform the handshake, then read until the connection closes. Return whether the handshake succeeded."""
         loop = asyncio.get_running_loop()
-        greetings = Greetings(wire.reader)
-        writer = asyncio.StreamWriter(transport, wire, wire.reader, loop)
+        handshake_reader = Greetings(protocol.reader)
+        writer = asyncio.StreamWriter(transport, protocol, protocol.reader, loop)
         peer: str | None = None
         try:
-            raw = writer.get_extra_info("socket")
-            raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            raw_socket = writer.get_extra_info("socket")
+            raw_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             async with asyncio.timeout(HANDSHAKE_S):
-                peer, macs = await self._handshake.shake(greetings, writer, dialed, pending)
+                peer, macs = await self._handshake.shake(handshake_reader, writer, dialed, pending)
             link = Link(writer, loop.time(), macs)
-            old = self._links.get(peer)
-            if old is not None:
-                self._drop(peer, old)
+            old_link = self._links.get(peer)
+            if old_link is not None:
+                self._drop(peer, old_link)
             self._links[peer] = link
             self._counters.connections += 1
             log.info("event=link_up peer=%s", peer)
             self._owner.connected(peer)
-            await wire.hand_over(partial(self._take, peer, link), greetings.read_bytes)
+            await protocol.hand_over(partial(self._take, peer, link), handshake_reader.read_bytes)
         except HandshakeFailed as refused:
             self._counters.refusals["handshake"] += 1
             log.debug("event=link_refused peer=%s reason=%s", dialed or "?", refused)
         except UNDECODABLE:
             self._counters.refusals["undecodable"] += 1
-            # At debug level: anybody could fill the disk with these lines.
+            # Log at debug level, because an unauthenticated client could otherwise fill the disk with these lines.
             log.debug("event=link_closed peer=%s reason=undecodable", dialed or "?")
         except (OSError, EOFError, TimeoutError) as error:
             if pending is not None and peer is None:
@@ -387,7 +392,7 @@ class Transport:
             log.debug("event=link_closed peer=%s reason=lost", peer or dialed or "?")
         finally:
             if peer is None and (pending is not None or self._security.client_tls is not None):
-                # Neither unread data nor the end of TLS is waited for.
+                # Do not wait for buffered data or for the TLS shutdown.
                 writer.transport.abort()
             # A TLS transport that is closed twice ignores `abort`.
             if not writer.transport.is_closing():
@@ -397,9 +402,9 @@ class Transport:
         return peer is not None
 
     def _take(self, peer: str, link: Link, chunk: bytes) -> None:
-        """Deliver the frames that are whole; a bad one ends the connection."""
+        """Deliver the complete frames in `chunk`. Close the connection if a frame is invalid."""
         if self._links.get(peer) is not link:
-            # Replaced or dropped: what an old connection still carries may be out of order.
+            # This connection was replaced or dropped, so its remaining data may be out of order.
             return
         counters = self._counters
         link.heard_at = asyncio.get_running_loop().time()
@@ -408,8 +413,8 @@ class Transport:
             for data in link.frames(chunk):
                 counters.frames_in += 1
                 self._owner.deliver(peer, decode(data))
-        except HandshakeFailed as refused:
-            self._break(peer, link, str(refused))
+        except HandshakeFailed as error:
+            self._break(peer, link, str(error))
         except UNDECODABLE:
             self._break(peer, link, "undecodable")
 
@@ -430,7 +435,7 @@ class Transport:
         while True:
             slept_at = loop.time()
             await asyncio.sleep(1.0)
-            # While this thread waits for a slow disk, it receives nothing.
+            # This thread receives nothing while it is blocked on a slow disk, so exclude that time from the timeout.
             blocked_s = loop.time() - slept_at - 1.0
             for peer, link in list(self._links.items()):
                 if loop.time() - link.heard_at > SILENCE_S + blocked_s:

@@ -1,4 +1,4 @@
-"""Checks the files of a stopped node and reports everything that is wrong. Nothing is written."""
+"""Checks the files of a stopped node and reports all problems, without writing anything."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from statemachine.errors import Halt
 from statemachine.machine import StateMachine
 from statemachine.snapshot_format import Header, SnapshotDamaged, read
 
-#: sentences about single entries; a lost page damages many
+#: Maximum number of problems reported for individual entries. One lost page can corrupt many entries.
 MAX_SENTENCES = 20
 
 
 @dataclass(slots=True)
 class VerifyReport:
-    """What a data directory holds, and each damage as a sentence (none means it is sound)."""
+    """A summary of a data directory. `damages` describes each problem and is empty if the files are intact."""
 
     node_id: str = ""
     cluster_id: str = ""
@@ -33,22 +33,24 @@ class VerifyReport:
     last_term: int = 0
     entries: int = 0
     snapshots: list[str] = field(default_factory=list)
-    #: index of a follower's snapshot, 0 without one
+    #: The index of the follower snapshot, or 0 if there is none.
     follower_index: int = 0
     damages: list[str] = field(default_factory=list)
-    #: what is unusual and harmless
+    #: Unusual but harmless findings.
     notes: list[str] = field(default_factory=list)
 
 
 def verify(data_dir: Path) -> VerifyReport:
-    """Check every checksum, the order of the log, every snapshot, and that all of it belongs together.
+    """Verify every checksum, the order of the log, every snapshot, and that the files are consistent with each other.
 
-    Raises LookupError when there is nothing to check, DataDirLocked while a node runs there, OSError.
+    Raises LookupError if there is nothing to verify, DataDirLocked if the node is running, or OSError.
     """
     paths = DataDir(data_dir)
     follower = data_dir / "feed" / "follower.snap"
     if not paths.raft.is_dir() and not follower.exists():
-        raise LookupError(f"{data_dir} holds neither a voter's files ({paths.raft}) nor a follower's ({follower})")
+        raise LookupError(
+            f"{data_dir} contains neither voter files ({paths.raft}) nor a follower snapshot ({follower})"
+        )
     with paths.shared():
         report = VerifyReport()
         if paths.raft.is_dir():
@@ -64,7 +66,7 @@ def _verify_follower(path: Path, report: VerifyReport) -> None:
             report.follower_index = read(source)[0].index
     except SnapshotDamaged as damage:
         report.damages.append(
-            f"the follower's snapshot {path} is damaged: {damage}; start the node: it takes another one from a voter"
+            f"the follower's snapshot {path} is corrupt: {damage}; start the node to download a new one from a voter"
         )
 
 
@@ -72,7 +74,7 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
     log = _verify_journal(paths, report)
     if log is None:
         return
-    known = report.cluster_id
+    cluster_id = report.cluster_id
     machine: StateMachine | None = StateMachine() if log.get(1) is not None or not log else None
     positions = SnapshotDir(paths.snapshots).positions() if paths.snapshots.is_dir() else []
     for index, term in positions:
@@ -84,26 +86,27 @@ def _verify_voter(paths: DataDir, report: VerifyReport) -> None:
             report.damages.append(str(damage))
             machine = None
             continue
-        report.damages += _contradictions(path, head, index, term, known, log)
+        report.damages += _contradictions(path, head, index, term, cluster_id, log)
         if machine is not None:
             report.damages += _replay(machine, log, index, paths)
             if machine.index == index and machine.chain != head.chain:
                 report.damages.append(
-                    f"the snapshot {path} has another digest than the journal leads to at entry {index}; one of them "
-                    f"is of another history: {REPAIR}"
+                    f"the state digest of the snapshot {path} differs from that of the journal at entry {index}, so "
+                    f"they come from different histories: {REPAIR}"
                 )
         machine = loaded
-    newest = positions[-1][0] if positions else 0
-    if log and min(log) > max(newest, 1):
+    newest_snapshot_index = positions[-1][0] if positions else 0
+    if log and min(log) > max(newest_snapshot_index, 1):
         report.damages.append(
-            f"the journal {paths.journal} begins at entry {min(log)} and no snapshot reaches that far; {REPAIR}"
+            f"the journal {paths.journal} starts at entry {min(log)}, but no snapshot covers the earlier entries; "
+            f"{REPAIR}"
         )
     if machine is not None:
         report.damages += _replay(machine, log, report.commit, paths)
 
 
 def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry] | None:
-    """Its entries by index, or None when it cannot be read."""
+    """Verify the journal and return its entries by index, or None if it cannot be read."""
     if not paths.journal.exists():
         report.damages.append(f"the journal {paths.journal} is missing; {REPAIR}")
         return None
@@ -118,8 +121,8 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
             report.notes.append(store.mark_problem)
         elif store.mark is None:
             report.notes.append(
-                f"the mark {mark_path(paths.journal)} is missing; nothing else is wrong, but a journal that has "
-                "lost its end would not show without it"
+                f"the high-water mark file {mark_path(paths.journal)} is missing; this does not affect the journal, "
+                "but truncation of the journal cannot be detected without the file"
             )
         if store.behind:
             report.damages.append(f"{store.behind}; {REPAIR}")
@@ -132,7 +135,7 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
                 log[entry[1]] = entry
         report.damages += problems[:MAX_SENTENCES]
         if len(problems) > MAX_SENTENCES:
-            report.damages.append(f"{len(problems) - MAX_SENTENCES} more entries of {paths.journal} are damaged")
+            report.damages.append(f"additional corrupt entries in {paths.journal}: {len(problems) - MAX_SENTENCES}")
     except JournalDamaged as damage:
         report.damages.append(str(damage))
         return None
@@ -144,44 +147,50 @@ def _verify_journal(paths: DataDir, report: VerifyReport) -> dict[int, LogEntry]
     if log:
         report.first_index, report.last_index = min(log), max(log)
         report.last_term = log[report.last_index][2]
-    report.damages += [f"in the journal {paths.journal} {problem}; {REPAIR}" for problem in _wrong_terms(report, log)]
+    report.damages += [f"in the journal {paths.journal}, {problem}; {REPAIR}" for problem in _wrong_terms(report, log)]
     return log
 
 
 def _wrong_terms(report: VerifyReport, log: dict[int, LogEntry]) -> Iterator[str]:
-    before = 0
+    previous_term = 0
     for index, (_, _, term) in sorted(log.items()):
-        if term < before:
-            yield f"entry {index} has term {term}, the one before it {before}"
-        before = term
-    if before > report.term:
-        yield f"the last entry has term {before}, but the voter knows only term {report.term}"
+        if term < previous_term:
+            yield f"entry {index} has term {term}, but the previous entry has the later term {previous_term}"
+        previous_term = term
+    if previous_term > report.term:
+        yield f"the last entry has term {previous_term}, but the voter's current term is only {report.term}"
     if log and report.commit > report.last_index:
-        yield f"entry {report.commit} is said to be committed, but the last one is {report.last_index}"
+        yield f"the commit index is {report.commit}, but the last entry is {report.last_index}"
 
 
 def _contradictions(
-    path: Path, head: Header, index: int, term: int, known: str, log: dict[int, LogEntry]
+    path: Path, head: Header, index: int, term: int, cluster_id: str, log: dict[int, LogEntry]
 ) -> Iterator[str]:
     if (head.index, head.term) != (index, term):
-        yield f"the snapshot {path} is of position {head.index}-{head.term}; {REPAIR}"
-    if known and head.cluster_id != known:
-        yield f"the snapshot {path} is of cluster {head.cluster_id}, the journal of {known}; {REPAIR}"
-    held = log.get(index)
-    if held is not None and held[2] != term:
-        yield f"the snapshot {path} stands at term {term}, the journal has entry {index} of term {held[2]}; {REPAIR}"
+        yield (
+            f"the header of the snapshot {path} has position {head.index}-{head.term}, "
+            f"which does not match the file name; {REPAIR}"
+        )
+    if cluster_id and head.cluster_id != cluster_id:
+        yield (
+            f"the snapshot {path} belongs to cluster {head.cluster_id}, "
+            f"but the journal belongs to {cluster_id}; {REPAIR}"
+        )
+    entry = log.get(index)
+    if entry is not None and entry[2] != term:
+        yield f"the snapshot {path} has term {term}, but entry {index} in the journal has term {entry[2]}; {REPAIR}"
 
 
-def _replay(machine: StateMachine, log: dict[int, LogEntry], goal: int, paths: DataDir) -> Iterator[str]:
-    """Apply what follows on the machine, as far as the journal holds it without a gap."""
-    for at in range(machine.index + 1, goal + 1):
-        entry = log.get(at)
+def _replay(machine: StateMachine, log: dict[int, LogEntry], target_index: int, paths: DataDir) -> Iterator[str]:
+    """Apply journal entries to `machine` up to the target index or the first gap, and yield any error."""
+    for index in range(machine.index + 1, target_index + 1):
+        entry = log.get(index)
         if entry is None:
             return
         if entry[0][:1] == bytes((NO_OP,)):
             continue
         try:
-            machine.apply(at, entry[2], entry[0][1:])
+            machine.apply(index, entry[2], entry[0][1:])
         except Halt as halt:
-            yield f"entry {at} in the journal {paths.journal} cannot be applied: {halt}; {REPAIR}"
+            yield f"entry {index} in the journal {paths.journal} cannot be applied: {halt}; {REPAIR}"
             return

@@ -1,25 +1,26 @@
-"""One voter without threads, sockets or clocks of its own.
+"""One Raft voter, without any threads, sockets or clocks of its own.
 
-`Voter` holds all state of the voter; the modules beside this one are functions over it:
+`Voter` holds all of the voter's state. These sibling modules contain functions that operate on it:
 
-    pysyncobj_guard      corrects the messages between the library and the other voters
-    prevote              asks the others before an election
-    voter_list           makes library and connections follow the list of voters
+    pysyncobj_guard      works around pysyncobj bugs in the messages between voters
+    prevote              runs the pre-vote phase before an election
+    voter_list           applies the configuration to pysyncobj and the connections
     membership_change    adds and removes voters
-    leadership_transfer  gives leadership away
+    leadership_transfer  transfers leadership to another voter
     snapshots            writes snapshots and compacts the log
-    snapshot_transfer    fetches and installs the leader's snapshot
-    status               what a voter publishes about itself
+    snapshot_transfer    downloads and installs the leader's snapshot
+    status               publishes the voter's status
 
-Whoever drives it (the consensus thread with asyncio, the simulation with a virtual clock) does, in turns:
+The driver (the consensus thread, or the simulation with its virtual clock) repeats these steps. One iteration is called
+a turn.
 
-    deliver / submit / read / ...        whatever arrived
-    append()                             hand it to the library; appends leave at once
-    sync()                               one durable batch; the only step that waits, any thread
-    commit()                             release acks and votes, tick, commit, apply, answer
-    take_task() -> run() -> finish()     now and then: work for another thread (snapshots)
+    deliver / submit / read / ...        queue incoming messages and requests
+    append()                             pass them to pysyncobj; AppendEntries is sent immediately
+    sync()                               write one durable batch; the only blocking step; any thread
+    commit()                             send acknowledgements and votes, tick, commit, apply, respond
+    take_task() -> run() -> finish()     occasionally, run a background task (snapshots)
 
-Between `append` and `commit` nothing else may be called except `deliver`, `submit` and the reads, which only queue.
+Between `append` and `commit`, only `deliver`, `submit` and reads may be called, because they only queue their input.
 """
 
 from __future__ import annotations
@@ -68,13 +69,13 @@ from statemachine.replica import Halted, ReplicaStatus
 from statemachine.types import VoterInfo
 
 _UP, _DOWN = "up", "down"
-#: how often expired proposals are looked for
+#: Interval between scans for expired proposals.
 EXPIRE_S = 0.05
-#: the longest that an idle leader leaves its timers alone (they are looked at every 20 ms anyway)
+#: Maximum time for which an idle leader skips its timers. The timers run every 20 ms in any case.
 IDLE_S = 0.02
-#: how long a voter that was asked to transfer leadership by another one waits for the new leader
+#: Timeout for a leadership transfer that another voter requested or that a full disk triggered.
 HAND_OVER_S = 5.0
-#: a leader with a full disk tries to hand over so often; all others may be full as well
+#: Interval between leadership transfer attempts by a leader with a full disk. The other disks may be full too.
 HAND_OVER_AGAIN_S = 30.0
 
 
@@ -82,16 +83,16 @@ class Links(Protocol):
     """The connections to the other voters."""
 
     def send(self, peer: str, message: Message) -> None:
-        """Send if connected, else drop. Never blocks."""
+        """Send the message if the peer is connected, or drop it otherwise. This never blocks."""
         ...
 
     def reach(self, addresses: Mapping[str, str]) -> None:
-        """Keep connections to these peers (node id to host:port), and dial no others."""
+        """Maintain connections to these peers (node ID to host:port), and do not connect to any others."""
         ...
 
 
 class Voter:
-    """All state of one voter. Modules of this package read and change it; everybody else calls its methods."""
+    """The complete state of one voter. Modules in this package access it directly, and other code calls its methods."""
 
     def __init__(
         self,
@@ -103,9 +104,9 @@ class Voter:
         clock: Callable[[], float],
         rng: random.Random,
     ) -> None:
-        """Open what is on disk. Raises JournalDamaged, MembersContradict.
+        """Load the voter's state from disk. Raises JournalDamaged or MembersContradict.
 
-        `clock` is monotonic seconds, the same one the library sees in this thread.
+        `clock` returns monotonic seconds and must be the clock that pysyncobj uses in this thread.
         """
         self.config = config
         self.node_id = config.node_id
@@ -115,22 +116,22 @@ class Voter:
         self.store = store
         self.snapshots = snapshots
         self.counters = status.Counters()
-        #: why this voter has stopped, as a sentence
+        #: The reason why this voter has stopped, or None while it is running.
         self.halted: str | None = None
 
-        # The log, and the state after what is applied of it
+        # The Raft log and the state machine
         self.journal = Journal(store.load(), birth_id=f"{rng.getrandbits(96):024x}")
         self.machine = open_machine(config.node_id, self.journal, snapshots)
         index = self.machine.index
-        first = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
+        initial_voters = tuple(VoterInfo(v, config.voters[v], config.urls.get(v, "")) for v in sorted(config.voters))
         salt = rng.getrandbits(128)
         log_id = f"{salt:032x}"
-        self.membership = Membership(config.node_id, first, self.journal, log_id, of_state(self.machine.state))
+        self.membership = Membership(config.node_id, initial_voters, self.journal, log_id, of_state(self.machine.state))
         self.buffer = EntryBuffer(config.limits.window_entries, config.limits.window_bytes, start=index)
         self.compaction = Compaction(base=index)
         self.fetch = snapshot_transfer.Fetch(snapshots.directory, links.send)
 
-        # The algorithm
+        # The Raft algorithm
         self.sync_obj = VoterSyncObj(
             config.node_id,
             self.membership.others,
@@ -149,90 +150,92 @@ class Voter:
         self.transfer = leadership_transfer.LeadershipTransfer()
         self.changes = membership_change.Changes()
 
-        # Callers
+        # Pending proposals and reads
         self.proposals = Proposals(config.limits, config.timing, self.counters, links.send, salt)
         self.reads = Reads(self.proposals, config.timing, clock)
 
-        # Peers: who is connected, who is dialled (node id to host:port), and the commit index at which that was decided
+        # The connected peers, the addresses to connect to (node ID to host:port), and the commit index at which the
+        # addresses were last checked.
         self.connected_peers: set[str] = set()
         self.addresses: Mapping[str, str] = {}
         self.configured_to = 0
         self.journal.configurations.changed = lambda: reconfigure(self)
         reconfigure(self)
 
-        # Turns
+        # State of the current turn
         self._inbox: deque[tuple[str, Message | str]] = deque()
         self._batch: Batch | None = None
         self._expired_at = 0.0
         self._hand_over_at = 0.0
         self._committed_at = 0.0
-        #: the applied index that the buffer's readers were last told of
+        #: The applied index at which the buffer's subscribers were last notified.
         self._announced = self.raft.applied
-        #: work for another thread
+        #: Tasks waiting to run in a background thread.
         self.background: deque[BackgroundTask] = deque()
-        #: when the leader was last heard, or a quorum while this voter led
+        #: The time of the last contact with the leader or, while this voter was leader, with a quorum.
         self.contact_at = 0.0
         self.published = status.of(self)
 
     @property
     def status(self) -> ReplicaStatus:
-        """As of the end of the last turn."""
+        """The status at the end of the last turn."""
         return self.published.status
 
-    # What arrives is only queued
+    # Input methods, which only queue their arguments
 
     def deliver(self, peer: str, message: Message) -> None:
-        """A message of a connected voter."""
+        """Queue a message from a connected voter."""
         self._inbox.append((peer, message))
 
     def connected(self, peer: str) -> None:
-        """The handshake with a voter is complete at both ends."""
+        """Queue a notification that both sides have completed the handshake with a voter."""
         self._inbox.append((peer, _UP))
 
     def disconnected(self, peer: str) -> None:
         self._inbox.append((peer, _DOWN))
 
     def submit(self, commands: Sequence[bytes], timeout_s: float, done: Callable[[Outcome], None]) -> None:
-        """Propose encoded commands; `done` is called once, on this thread."""
+        """Propose encoded commands. `done` is called exactly once, on this thread."""
         if self.halted is not None:
             done(Halted(self.halted))
             return
         self.proposals.submit(commands, self.clock(), timeout_s, done)
 
-    # The turn
+    # Steps of a turn
 
     def begin(self) -> None:
-        """One whole turn, before anyone is greeted: a log id that others record must be durable."""
+        """Run one full turn before the first handshake, so that the log ID is durable before other voters record it."""
         self.append()
         self.sync()
         self.commit()
 
     @property
     def dirty(self) -> bool:
-        """Whether something waits for `sync`."""
+        """Whether there are changes for `sync` to write."""
         return self.journal.dirty
 
     @property
     def behind(self) -> bool:
-        """Whether committed entries wait for the next turn to be applied."""
+        """Whether there are committed entries that the next turn must apply."""
         return self.raft.applied < self.raft.commit
 
     @property
     def batch_waiting(self) -> bool:
-        """Whether the last `append` left something to write."""
+        """Whether the last `append` produced a batch to write."""
         return self._batch is not None
 
     def append(self) -> bool:
-        """Hand over what arrived; as the leader, make entries of what waits. Returns whether `commit` is done.
+        """Process the queued messages, then append or forward proposals. Return whether the commit step was handled.
 
-        Acknowledgements may commit what is on disk here: whoever waits for that need not wait for the next write.
+        Acknowledgements can commit entries that are already on this voter's disk. Committing those entries here means
+        that their callers do not wait for the next write.
         """
         now = self.clock()
-        heard = bool(self._inbox)
+        has_messages = bool(self._inbox)
         while self._inbox:
             peer, message = self._inbox.popleft()
             self._receive(peer, message)
-        committed = heard and self.raft.role == LEADER and not self.journal.dirty
+        committed = has_messages and self.raft.role == LEADER and not self.journal.dirty
         if committed and not self._idle(now):
             self.commit()
         self.reads.start_barriers(now)
@@ -242,9 +245,10 @@ class Voter:
         return committed
 
     def _idle(self, now: float) -> bool:
-        """Whether a leader that only heard acknowledgements has nothing to do before its next timer.
+        """Return whether a leader that received only acknowledgements has nothing to do before its next timer.
 
-        Every command is acknowledged once more than it takes to commit it; those need no turn of the library's.
+        Each command gets one more acknowledgement than is needed to commit it. These extra acknowledgements do not
+        require a pysyncobj tick.
         """
         raft = self.raft
         return (
@@ -267,26 +271,29 @@ class Voter:
             proposals.forward(leader, now)
 
     def sync(self) -> None:
-        """Write what `append` found. May run in another thread. Raises DiskFailed."""
+        """Write the batch that `append` produced. This may run in another thread. Raises DiskFailed."""
         batch, self._batch = self._batch, None
         if batch is None:
             return
         started = time.perf_counter()
         self.store.write(batch)
-        took = time.perf_counter() - started
+        duration_s = time.perf_counter() - started
         self.counters.fsyncs += 1
-        self.counters.fsync_s += took
-        self.counters.fsync_max_s = max(self.counters.fsync_max_s, took)
+        self.counters.fsync_s += duration_s
+        self.counters.fsync_max_s = max(self.counters.fsync_max_s, duration_s)
 
     def commit(self) -> None:
-        """Everything appended is durable: show it, tick, apply, answer. Raises what must end the voter."""
+        """Send the delayed acknowledgements and votes, tick, apply committed entries, and respond to callers.
+
+        Call this only when everything appended is durable. Any exception must stop the voter.
+        """
         now = self._committed_at = self.clock()
         raft, proposals = self.raft, self.proposals
         pysyncobj_guard.release(self)
         self.journal.committed = max(raft.commit, raft.applied)
-        led = raft.role == LEADER
+        was_leader = raft.role == LEADER
         self.sync_obj.tick(election=prevote.may_begin(self, now))
-        if led and raft.role != LEADER:
+        if was_leader and raft.role != LEADER:
             prevote.postpone(self)
         if not proposals.held:
             membership_change.step(self, now)
@@ -348,15 +355,15 @@ class Voter:
                 pysyncobj_guard.receive(self, peer, message)
 
     def _can_win(self) -> bool:
-        """Whether so many voters are connected that an election here can be won."""
+        """Return whether enough voters are connected for this voter to win an election."""
         return len(self.connected_peers.intersection(self.membership.others)) + 1 >= self.membership.quorum
 
-    # The log
+    # Appending and applying entries
 
     def append_voters(self, voters: tuple[VoterInfo, ...], request: str) -> int:
-        """As the leader: append a list of voters; it counts from now on. Returns its index."""
+        """Append a configuration entry, which takes effect immediately, and return its index. Leader only."""
         if not self.membership.configuration.index:
-            # Before the first list of voters there was no cluster: a new one begins at this release's level.
+            # The first configuration entry creates the cluster, which starts at this release's feature level.
             self._append_command(RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
         return self._append_command(ConfigureVoters(voters, request), configuration=True)
 
@@ -367,7 +374,7 @@ class Voter:
         return self.journal.last_index
 
     def _apply(self, index: int, term: int, data: bytes) -> None:
-        # What this leader proposed is decoded already.
+        # Entries that this leader proposed are already decoded.
         results = self.machine.apply(index, term, self.proposals.decoded(index, term) or data)
         self.counters.entries_applied += 1
         self.counters.commands_applied += len(results)
@@ -376,7 +383,7 @@ class Voter:
         self.proposals.applied(index, term, results)
 
     def replace_state(self, machine: StateMachine) -> None:
-        """An installed snapshot takes the place of everything up to its index."""
+        """Replace the state machine with that of an installed snapshot."""
         self.machine = machine
         self.raft.commit = self.raft.applied = machine.index
         self.compaction.rebase(machine.index)
@@ -384,72 +391,73 @@ class Voter:
         self.proposals.skipped(machine.index)
 
     def take_task(self) -> BackgroundTask | None:
-        """Work for another thread, if there is any."""
+        """Remove and return the next background task, or None if there is none."""
         return self.background.popleft() if self.background else None
 
-    # The end
+    # Rejecting commands and stopping
 
     def refuse_commands(self, reason: str | None) -> None:
-        """As the leader take no more commands (None: take them again) and let another voter lead.
+        """On the leader, reject commands with `reason` and try to transfer leadership. None accepts commands again.
 
-        A voter that follows writes what the leader sends in any case, so it goes on forwarding commands, among them the
-        heartbeats that tell of its full disk. Called again and again while the reason lasts.
+        A voter that is not the leader must write the leader's entries anyway, so it keeps forwarding commands,
+        including the heartbeats that report its full disk. This method is called repeatedly while the reason persists.
         """
-        leads = self.raft.role == LEADER
-        self.proposals.closed = reason if leads else None
+        is_leader = self.raft.role == LEADER
+        self.proposals.closed = reason if is_leader else None
         now = self.clock()
         if reason is None:
             self._hand_over_at = 0.0
-        elif leads and self.membership.others and now >= self._hand_over_at:
+        elif is_leader and self.membership.others and now >= self._hand_over_at:
             self._hand_over_at = now + HAND_OVER_AGAIN_S
             leadership_transfer.start(self, None, HAND_OVER_S, lambda leader: None)
 
-    def halt(self, sentence: str) -> None:
-        """Answer everyone who waits; nothing works here any longer."""
-        self.halted = sentence
-        self.proposals.halt(sentence)
-        self.reads.halt(sentence)
+    def halt(self, reason: str) -> None:
+        """Stop the voter permanently and fail all pending requests."""
+        self.halted = reason
+        self.proposals.halt(reason)
+        self.reads.halt(reason)
         leadership_transfer.halt(self)
-        membership_change.halt(self, sentence)
+        membership_change.halt(self, reason)
         self.published = status.of(self)
         self.buffer.wake()
 
     def last_batch(self) -> Batch | None:
-        """What is left to write at an orderly stop (the commit index, usually)."""
+        """Return the changes left to write at a clean shutdown, usually just the commit index."""
         return self.journal.take()
 
 
 def open_machine(node_id: str, journal: Journal, snapshots: SnapshotDir) -> StateMachine:
-    """The state at the newest snapshot; completes an installation that a crash interrupted.
+    """Load the state from the newest snapshot, and complete a snapshot installation that a crash interrupted.
 
-    An installation renames its file first and changes the journal after it, so a snapshot that the journal
-    does not reach, or whose entry it has with another term, is one that was decided on.
-    Raises JournalDamaged when the two cannot belong together.
+    An installation renames the snapshot file before it resets the journal. If the journal ends before the snapshot or
+    has a different term at its index, the snapshot therefore takes precedence. Raises JournalDamaged if the snapshot
+    and the journal are inconsistent.
     """
-    opened = snapshots.open()
-    fresh = len(journal) == 0
-    if opened is None:
-        if not fresh and journal.first_index > 1:
+    snapshot = snapshots.open()
+    is_empty = len(journal) == 0
+    if snapshot is None:
+        if not is_empty and journal.first_index > 1:
             raise JournalDamaged(
-                f"the journal of {node_id} begins at entry {journal.first_index} and there is no snapshot "
-                f"before it; {REPAIR}"
+                f"the journal of {node_id} starts at entry {journal.first_index}, but no snapshot covers the "
+                f"earlier entries; {REPAIR}"
             )
         return StateMachine()
-    head, machine = opened
-    if fresh and not journal.fact("node_id"):
-        raise JournalDamaged(f"there is a snapshot at entry {head.index} but no journal beside it; {REPAIR}")
-    known = journal.fact("cluster_id")
-    if known and head.cluster_id != known:
+    head, machine = snapshot
+    if is_empty and not journal.fact("node_id"):
+        raise JournalDamaged(f"there is a snapshot at entry {head.index}, but the journal is missing; {REPAIR}")
+    cluster_id = journal.fact("cluster_id")
+    if cluster_id and head.cluster_id != cluster_id:
         raise JournalDamaged(
-            f"the snapshot at entry {head.index} is of cluster {head.cluster_id}, the journal of {known}; {REPAIR}"
+            f"the snapshot at entry {head.index} belongs to cluster {head.cluster_id}, "
+            f"but the journal belongs to {cluster_id}; {REPAIR}"
         )
-    if fresh or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
+    if is_empty or (head.index >= journal.first_index and journal.term_at(head.index) != head.term):
         journal.reset(head.index, head.term)
         journal.configurations.restart(of_state(machine.state))
         journal.set_fact("cluster_id", head.cluster_id)
     elif head.index < journal.first_index:
         raise JournalDamaged(
-            f"the journal of {node_id} begins at entry {journal.first_index}, after its newest snapshot at "
-            f"{head.index}; {REPAIR}"
+            f"the journal of {node_id} starts at entry {journal.first_index}, but its newest snapshot ends at "
+            f"entry {head.index}; {REPAIR}"
         )
     return machine

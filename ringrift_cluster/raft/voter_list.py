@@ -1,8 +1,9 @@
-"""The list of voters in the log, and what follows from it for the library and the connections.
+"""The cluster configuration (the list of voters) in the Raft log, and its effect on pysyncobj and the connections.
 
-The configuration in effect is the latest one: the snapshot's, or that of a later entry, applied or not. Such an entry
-has a type byte of its own and carries the whole list as one command, so truncating it brings the one before back.
-Lists that follow each other differ in one voter, so any majority of one meets any majority of the next.
+The latest configuration is in effect, whether it comes from the snapshot or from a later entry, and even if that entry
+has not been applied. A configuration entry has its own type byte and contains the whole voter list as one command, so
+truncating the entry restores the previous configuration. Consecutive configurations differ by at most one voter, so
+their majorities always overlap.
 """
 
 from __future__ import annotations
@@ -24,19 +25,19 @@ if TYPE_CHECKING:
 
 
 def of_state(state: State) -> Configuration:
-    """The configuration that a machine has applied."""
-    row = state.voters
-    return Configuration(row.index, row.voters, row.request)
+    """Return the configuration that has been applied to the state."""
+    voter_list = state.voters
+    return Configuration(voter_list.index, voter_list.voters, voter_list.request)
 
 
 def of_entry(index: int, data: bytes) -> Configuration:
-    """Read a configuration entry, without its type byte. Raises ValueError when it is none."""
+    """Decode a configuration entry without its type byte. Raises ValueError if the data is not a configuration."""
     try:
         commands = decode_entry(data).commands
     except msgspec.MsgspecError as error:
-        raise ValueError(f"entry {index} holds no list of voters: {error}") from error
+        raise ValueError(f"entry {index} cannot be decoded as a voter configuration: {error}") from error
     if len(commands) != 1 or not isinstance(commands[0], ConfigureVoters):
-        raise ValueError(f"entry {index} holds something else than a list of voters")
+        raise ValueError(f"entry {index} does not contain exactly one voter configuration")
     return Configuration(index, commands[0].voters, commands[0].request)
 
 
@@ -46,70 +47,70 @@ class Configurations:
     def __init__(self) -> None:
         self._first = Configuration(0, ())
         self._known: list[Configuration] = [self._first]
-        #: called when another configuration takes effect
+        #: Called when a different configuration takes effect.
         self.changed: Callable[[], None] = lambda: None
 
     @property
     def effective(self) -> Configuration:
-        """The one that counts: the latest in the log, committed or not."""
+        """The configuration in effect: the latest one in the log, whether or not it is committed."""
         return self._known[-1]
 
     def since(self, commit: int) -> list[Configuration]:
-        """The last one that is committed, and those after it."""
-        known = self._known
-        if known[-1].index <= commit:
-            return known[-1:]
-        first = max((at for at, c in enumerate(known) if c.index <= commit), default=0)
-        return known[first:]
+        """Return the last committed configuration and all later ones."""
+        configurations = self._known
+        if configurations[-1].index <= commit:
+            return configurations[-1:]
+        first = max((position for position, c in enumerate(configurations) if c.index <= commit), default=0)
+        return configurations[first:]
 
-    def begin(self, first: tuple[VoterInfo, ...], base: Configuration) -> None:
-        """Start from the snapshot's configuration; while there is none, from the list that the cluster begins with."""
-        before = self.effective
-        self._first = Configuration(0, first)
+    def begin(self, initial_voters: tuple[VoterInfo, ...], base: Configuration) -> None:
+        """Start from the snapshot's configuration, or from the initial voter list if the snapshot has none."""
+        previous = self.effective
+        self._first = Configuration(0, initial_voters)
         base = base if base.index else self._first
         self._known = [base, *(c for c in self._known if c.index > base.index)]
-        self._tell(before)
+        self._tell(previous)
 
     def restart(self, base: Configuration) -> None:
-        """A snapshot took the place of the whole log."""
-        before = self.effective
+        """Reset the configurations after a snapshot has replaced the whole log."""
+        previous = self.effective
         self._known = [base if base.index else self._first]
-        self._tell(before)
+        self._tell(previous)
 
     def added(self, index: int, data: bytes) -> None:
-        """A configuration entry was appended. Raises ValueError when it cannot be read."""
-        before = self.effective
+        """Record an appended configuration entry. Raises ValueError if the entry cannot be decoded."""
+        previous = self.effective
         self._known.append(of_entry(index, data))
-        self._tell(before)
+        self._tell(previous)
 
     def truncated(self, index: int) -> None:
-        """The entries at or above `index` are gone."""
-        before = self.effective
+        """Discard the configurations at or above `index` after the log was truncated."""
+        previous = self.effective
         self._known = [c for c in self._known if c.index < index]
-        self._tell(before)
+        self._tell(previous)
 
     def compacted(self, first: int) -> None:
-        """The entries below `first` are in a snapshot; the last configuration among them stays."""
+        """Discard the configurations below `first` after log compaction, except for the latest of them."""
         self._known = self.since(first - 1)
 
-    def _tell(self, before: Configuration) -> None:
-        if self.effective != before:
+    def _tell(self, previous: Configuration) -> None:
+        if self.effective != previous:
             self.changed()
 
 
 def reconfigure(voter: Voter) -> None:
-    """Make the library and the connections follow the configuration in effect.
+    """Apply the current configuration to pysyncobj and to the connections.
 
-    A peer that is no voter is sent entries only when that is committed, or when it is invited: a voter that is
-    about to be removed must not learn of it before, since its vote may still be needed to commit it.
+    A non-voter receives entries only if it is invited or if the configuration that excludes it is committed. A voter
+    must not learn of its removal earlier, because its vote may still be needed to commit the removal.
     """
     membership, raft = voter.membership, voter.raft
     others = membership.others
     committed = membership.configuration.index <= max(raft.commit, raft.applied)
     observers = {p for p in voter.connected_peers if p not in others and (committed or p in membership.invited)}
-    for known in list(raft.match_index):
-        if known not in others and known not in observers:
-            voter.replication.forget(known)
+    for peer in list(raft.match_index):
+        if peer not in others and peer not in observers:
+            voter.replication.forget(peer)
     raft.set_peers(others, observers, voter.clock(), voter.journal.last_index + 1)
     addresses = {**voter.changes.invitation(), **membership.addresses(raft.commit)}
     if addresses != voter.addresses:
@@ -118,12 +119,12 @@ def reconfigure(voter: Voter) -> None:
 
 
 def follow_commit(voter: Voter) -> None:
-    """Once a configuration is committed, treat peers by it. Raises Removed when this node votes no longer."""
+    """Update the peers once a configuration is committed. Raises Removed if this node is no longer a voter."""
     membership, commit = voter.membership, voter.raft.commit
     if voter.configured_to != commit and membership.configuration.index <= commit:
         voter.configured_to = commit
         if voter.connected_peers.difference(membership.others) or len(voter.addresses) != len(membership.others):
             reconfigure(voter)
-    sentence = membership.settle(commit)
-    if sentence is not None:
-        raise Removed(sentence)
+    removal_reason = membership.settle(commit)
+    if removal_reason is not None:
+        raise Removed(removal_reason)

@@ -1,10 +1,10 @@
-"""The voter's replica, for anyone in the process.
+"""The interface through which the rest of the process uses the voter.
 
     replica = RaftReplica.start(VoterConfig(node_id="a", voters={"a": "127.0.0.1:8771", ...}, data_dir=path))
-    placed = await replica.propose([encode_command(command)])
+    proposed = await replica.propose([encode_command(command)])
     await replica.stop()
 
-Every coroutine may be awaited on any loop; the work happens on the consensus thread.
+The coroutines may be awaited on any event loop. The work itself runs on the consensus thread.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ A = TypeVar("A")
 
 
 class RaftReplica:
-    """A voter (see `statemachine.replica.Replica`), with the log feed and snapshots for followers."""
+    """A voter's `statemachine.replica.Replica`, which also provides log entries and snapshots to followers."""
 
     def __init__(self, thread: ConsensusThread) -> None:
         self._thread = thread
@@ -53,10 +53,10 @@ class RaftReplica:
 
     @classmethod
     def start(cls, config: VoterConfig, *, on_halt: Callable[[str], None] | None = None) -> RaftReplica:
-        """Open the files, listen, and return; blocks for some milliseconds.
+        """Open the voter's files, start listening, and return the replica. This blocks for a few milliseconds.
 
-        `on_halt` is called on the consensus thread with a sentence if the voter stops by itself.
-        Raises PortTaken, DataDirLocked, MembersContradict, JournalDamaged (all RaftError).
+        If the voter stops unexpectedly, `on_halt` is called with the reason on the consensus thread. Raises PortTaken,
+        DataDirLocked, MembersContradict or JournalDamaged, which are all subclasses of RaftError.
         """
         thread = ConsensusThread(config, on_halt)
         threading.Thread(target=thread.run, name=f"raft-{config.node_id}", daemon=True).start()
@@ -68,24 +68,24 @@ class RaftReplica:
     # The replica protocol
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
-        """Commit encoded commands together, in order; one result each. Raises ReplicaError."""
+        """Commit encoded commands in one entry, in order, and return a result for each. Raises ReplicaError."""
         if self._thread.overloaded:
-            raise Busy("the consensus thread is behind; come back in a moment")
+            raise Busy("the consensus thread is overloaded; retry shortly")
         return await self._ask(partial(self._voter.submit, commands, timeout_s))
 
-    async def _ask(self, order: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
-        """Let the consensus thread carry out `order` and wait for what it gives to `done`, its only argument.
+    async def _ask(self, operation: Callable[[Callable[[A | ReplicaError], None]], None]) -> A:
+        """Run an operation on the consensus thread, and return the value that it passes to its `done` callback.
 
-        An answer that is a ReplicaError is raised. Raises Halted.
+        If that value is a ReplicaError, raise it. Raises Halted if the voter has stopped.
         """
         thread = self._thread
-        answer: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
-        thread.call(partial(order, partial(thread.answer, answer)))
-        found = await answer
-        if isinstance(found, ReplicaError):
-            # A fresh exception for each caller: one may be shared by many.
-            raise type(found)(*found.args)
-        return found
+        future: asyncio.Future[A | ReplicaError] = asyncio.get_running_loop().create_future()
+        thread.call(partial(operation, partial(thread.answer, future)))
+        result = await future
+        if isinstance(result, ReplicaError):
+            # Raise a copy, because several callers may share the same exception object.
+            raise type(result)(*result.args)
+        return result
 
     async def read(
         self,
@@ -95,25 +95,25 @@ class RaftReplica:
         at_least: int = 0,
         wait_s: float = 0.0,
     ) -> Read[T]:
-        """Run a short pure query on the consensus thread. What it raises is raised here.
+        """Run a short, pure query on the consensus thread. Exceptions from the query propagate to the caller.
 
-        Raises Stale, NoLeader, Busy, Halted.
+        Raises Stale, NoLeader, Busy or Halted.
         """
         loop = asyncio.get_running_loop()
         value: asyncio.Future[T] = loop.create_future()
-        running: set[asyncio.Task[T]] = set()
+        query_tasks: set[asyncio.Task[T]] = set()
 
         def ended(task: asyncio.Task[T]) -> None:
-            running.discard(task)
+            query_tasks.discard(task)
             loop.call_soon_threadsafe(_take_over, value, task)
 
-        def reader(done: Callable[[int | ReplicaError], None], found: StateMachine | ReplicaError) -> None:
-            if isinstance(found, ReplicaError):
-                done(found)
+        def reader(done: Callable[[int | ReplicaError], None], machine_or_error: StateMachine | ReplicaError) -> None:
+            if isinstance(machine_or_error, ReplicaError):
+                done(machine_or_error)
                 return
-            # A task keeps the query's own exception apart from the consensus thread's.
-            task = asyncio.get_running_loop().create_task(_evaluate(query, found.state))
-            running.add(task)
+            # Run the query in a task, so that its exceptions cannot stop the consensus thread.
+            task = asyncio.get_running_loop().create_task(_evaluate(query, machine_or_error.state))
+            query_tasks.add(task)
             task.add_done_callback(ended)
             done(self._voter.raft.applied)
 
@@ -122,99 +122,102 @@ class RaftReplica:
         return Read(await value, index)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
-        """Wait until `index` is applied or the time is over; returns the applied index. Raises Halted.
+        """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted.
 
-        It costs the consensus thread no turn of its own: many wait here for every entry.
+        Waiting does not add a turn on the consensus thread, which matters because many callers wait for every entry.
         """
         voter = self._voter
         reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-        def look() -> None:
+        def check_applied() -> None:
             if voter.status.applied >= index or voter.halted is not None:
                 self._thread.answer(reached, None)
 
-        ticket = voter.buffer.subscribe(look)
+        subscription_id = voter.buffer.subscribe(check_applied)
         try:
-            # Checked once more: an entry that was applied before we subscribed wakes nobody.
+            # Check after subscribing, because an entry applied before the subscription triggers no notification.
             if voter.status.applied < index and voter.halted is None:
                 async with asyncio.timeout(timeout_s):
                     await reached
         except TimeoutError:
             pass
         finally:
-            voter.buffer.unsubscribe(ticket)
+            voter.buffer.unsubscribe(subscription_id)
         if voter.halted is not None:
             raise Halted(voter.halted)
         return voter.status.applied
 
     def status(self) -> ReplicaStatus:
-        """As of the last turn; costs nothing."""
+        """Return the status as of the last turn, without waiting for the consensus thread."""
         return self._thread.status()
 
     def live_state(self) -> State:
-        """The state itself, for single look-ups by key from any thread."""
+        """Return the live state without copying it. Any thread may use it for single lookups by key."""
         return self._voter.machine.state
 
     async def transfer_leadership(self, target: str | None = None) -> str:
-        """Hand leadership to a voter; returns who leads then. Raises NoLeader when none could take it."""
+        """Transfer leadership and return the new leader's node ID. Raises NoLeader if the transfer fails."""
         timeout_s = 4 * self._thread.config.timing.election_max_s
-        found: str | None = await self._ask(partial(leadership_transfer.start, self._voter, target, timeout_s))
-        if found is None or (target is not None and found != target):
-            leader = found or self.status().leader_id or "nobody"
-            raise NoLeader(f"leadership was not taken over by {target or 'another voter'}; {leader} leads")
-        return found
+        new_leader: str | None = await self._ask(partial(leadership_transfer.start, self._voter, target, timeout_s))
+        if new_leader is None or (target is not None and new_leader != target):
+            leader = new_leader or self.status().leader_id or "none"
+            raise NoLeader(f"the leadership transfer to {target or 'another voter'} failed (current leader: {leader})")
+        return new_leader
 
-    # Who votes
+    # Cluster membership
 
     async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
-        """As the leader: let the log of `voter` catch up and make it one; repeating the request is safe.
+        """On the leader, let the node `voter` catch up and then add it as a voter. The request is idempotent.
 
-        Raises ChangeRefused and NoLeader (nothing was changed), OutcomeUnknown, Halted.
+        Raises ChangeRefused or NoLeader if nothing was changed, and may also raise OutcomeUnknown or Halted.
         """
         return await self._ask(partial(membership_change.add, self._voter, voter, request, timeout_s))
 
     async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
-        """As the leader: remove the voter `name`. This leader itself transfers leadership first and raises NoLeader.
+        """On the leader, remove the voter `name`.
 
-        Raises as `add_voter` does.
+        If `name` is the leader itself, transfer leadership and raise NoLeader instead. Other errors are the same as for
+        `add_voter`.
         """
         status = self.status()
         if status.role == "leader" and name == status.node_id and len(status.voters) > 1:
-            heir = await self.transfer_leadership()
-            raise NoLeader(f"{name} has handed leadership over to {heir}; ask {heir} to remove it")
+            new_leader = await self.transfer_leadership()
+            raise NoLeader(
+                f"{name} has transferred leadership to {new_leader}; send the removal request to {new_leader}"
+            )
         return await self._ask(partial(membership_change.remove, self._voter, name, request))
 
     async def voter_states(self) -> list[VoterState]:
-        """The voters and their progress, as far as it is known here; all of it at the leader. Raises Halted."""
+        """Return each voter's replication progress. Only the leader has complete data. Raises Halted."""
         voter = self._voter
         return await self._ask(lambda done: done(membership_change.states(voter)))
 
     @property
     def log_id(self) -> str:
-        """Names this voter's log since its first start."""
+        """The ID that this voter's Raft log was assigned when it was first started."""
         return self._voter.membership.log_id
 
     @property
     def is_voter(self) -> bool:
-        """Whether the cluster counts this log; False for one that joins until its addition is committed."""
+        """Whether this node is a voter. False for a joining node until its addition is committed."""
         return not self._voter.membership.joining
 
     @property
     def removed(self) -> str | None:
-        """Why this node votes no longer, once it has learned that."""
+        """The reason why this node is no longer a voter, or None if it has not learned of a removal."""
         return self._thread.removed
 
     @property
     def disk_trouble(self) -> DiskTrouble | None:
-        """What is wrong with the disk, when this voter has stopped since it cannot write now."""
+        """The disk fault, if this voter has stopped because it currently cannot write."""
         return self._thread.disk_trouble
 
     def complaints(self) -> tuple[str, ...]:
-        """What is wrong with the disk of a voter that runs, and with its release, as sentences."""
+        """Return warnings about a running voter's disk problems and internal state machine errors."""
         machine = self._voter.machine
         bug = (
-            f"changes were dropped ({machine.internal_errors}) because of a fault of this release, which should be "
-            f"reported; the last one: {machine.last_internal_error}"
+            f"a bug in this release caused changes to be dropped (count: {machine.internal_errors}); please "
+            f"report it; last error: {machine.last_internal_error}"
         )
         return tuple(
             filter(
@@ -223,42 +226,45 @@ class RaftReplica:
         )
 
     async def stop(self) -> None:
-        """Stop in order: finish the turn, write what is left, close. Leadership is not handed over here."""
+        """Shut down cleanly: finish the turn, write the remaining changes and close. Leadership is not transferred."""
         with suppress(Halted):
             self._thread.call(self._thread.stop)
         await asyncio.to_thread(self._thread.ended.wait)
 
-    def when_halted(self, told: Callable[[str], None]) -> None:
-        """Set the callback for when this voter stops by itself; it runs on the consensus thread."""
-        self._thread.when_halted(told)
+    def when_halted(self, callback: Callable[[str], None]) -> None:
+        """Set the callback that runs on the consensus thread if this voter stops unexpectedly."""
+        self._thread.when_halted(callback)
 
-    # For followers and metrics
+    # Interface for followers and metrics
 
     @property
     def counters(self) -> Counters:
-        """Live counters; read only."""
+        """The live counters, which callers must not modify."""
         return self._voter.counters
 
     @property
     def window(self) -> EntryBuffer:
-        """The applied entries kept for followers."""
+        """The buffer of applied entries for followers."""
         return self._voter.buffer
 
     def feed_since(self, index: int, limit: int = 1000) -> list[AppliedEntry] | None:
-        """Applied entries after `index`, oldest first; None when the window no longer has them. Any thread."""
+        """Return the applied entries after `index`, oldest first, or None if some have been evicted. Thread-safe."""
         return self._voter.buffer.since(index, limit)
 
     def subscribe(self, wake: Callable[[], None]) -> int:
-        """Call `wake` after entries were applied (consensus thread, must not block); returns a ticket."""
+        """Register `wake` to be called after entries are applied, and return a subscription ID.
+
+        The callback runs on the consensus thread and must not block.
+        """
         return self._voter.buffer.subscribe(wake)
 
     def unsubscribe(self, ticket: int) -> None:
         self._voter.buffer.unsubscribe(ticket)
 
     async def snapshot_file(self, max_behind: int = 5_000) -> SnapshotFile:
-        """A complete snapshot at most `max_behind` entries old; one is written when there is none.
+        """Return a complete snapshot that is at most `max_behind` entries old, writing one if necessary.
 
-        The file stays for at least a minute after it was last asked for. Raises Halted, Stale.
+        The file is retained for at least one minute after it was last requested. Raises Halted or Stale.
         """
         return await self._ask(partial(snapshots.want, self._voter, max_behind))
 
@@ -268,7 +274,7 @@ async def _evaluate(query: Callable[[State], T], state: State) -> T:
 
 
 def _take_over(value: asyncio.Future[T], task: asyncio.Task[T]) -> None:
-    """What a task of the consensus thread came to, for a future of the loop that this runs on."""
+    """Copy the result or exception of a consensus thread task to a future on the current event loop."""
     if value.done():
         return
     failure = task.exception()
