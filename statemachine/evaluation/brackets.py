@@ -1,7 +1,7 @@
-"""Tournaments in which losers go out: single and double elimination.
+"""Single-elimination and double-elimination tournaments.
 
-The order of the players is their seeding: the first two can meet in the last match at the earliest, and when their
-number is no power of two, those in front have no opponent in the first round.
+Players are seeded in the order in which they are listed, so the top two seeds cannot meet before the final. If the
+number of players is not a power of two, the top seeds get a bye in the first round.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ Side = str | None
 
 
 def seeded(players: tuple[str, ...]) -> list[str]:
-    """The players in the order of the bracket, filled up with nobody to a power of two."""
+    """Return the players in bracket order, padded with byes to a power of two."""
     order = [0]
     while len(order) < len(players):
         last = 2 * len(order) - 1
@@ -21,17 +21,20 @@ def seeded(players: tuple[str, ...]) -> list[str]:
 
 
 class _Bracket:
-    """The matches of a bracket in the order in which they follow from each other."""
+    """The matches of a bracket, in dependency order."""
 
     def __init__(self, record: Record) -> None:
         self.record = record
         self.meetings: list[Meeting] = []
-        #: how many rounds were behind a player who went out
+        #: The round in which each eliminated player was knocked out.
         self.out: dict[str, int] = {}
         self.rounds = 0
 
     def play(self, part: str, sides: list[Side], *, last: bool) -> tuple[list[Side], list[Side]]:
-        """A round between neighbours: who won and who lost, None where that is open. `last`: losers are out."""
+        """Pair adjacent players and return the round's winners and losers, with None for undecided matches.
+
+        If `last` is true, the losers are eliminated.
+        """
         self.rounds += 1
         winners: list[Side] = []
         losers: list[Side] = []
@@ -61,19 +64,19 @@ def read_single_elimination(record: Record) -> PlanReading:
 
 
 def read_double_elimination(record: Record) -> PlanReading:
-    """Who loses in the upper bracket goes on in the lower one. The winner of the lower has to win the final twice."""
+    """Compute the bracket. Upper-bracket losers drop to the lower bracket, whose winner must win the final twice."""
     bracket = _Bracket(record)
-    upper, fallen = bracket.play("upper-1", [*seeded(record.spec.players)], last=False)
-    lower, upper_rounds, lower_rounds = fallen, 1, 0
+    upper, upper_losers = bracket.play("upper-1", [*seeded(record.spec.players)], last=False)
+    lower, upper_rounds, lower_rounds = upper_losers, 1, 0
     while len(upper) > 1:
         lower_rounds += 1
         lower, _ = bracket.play(f"lower-{lower_rounds}", lower, last=True)
         upper_rounds += 1
-        upper, fallen = bracket.play(f"upper-{upper_rounds}", upper, last=False)
-        # Every other time the other way round, so that the same two do not meet again at once.
-        fallen = fallen[::-1] if upper_rounds % 2 else fallen
+        upper, upper_losers = bracket.play(f"upper-{upper_rounds}", upper, last=False)
+        # Reverse the order in alternate rounds to avoid immediate rematches.
+        upper_losers = upper_losers[::-1] if upper_rounds % 2 else upper_losers
         lower_rounds += 1
-        sides = [side for pair in zip(lower, fallen, strict=True) for side in pair]
+        sides = [side for pair in zip(lower, upper_losers, strict=True) for side in pair]
         lower, _ = bracket.play(f"lower-{lower_rounds}", sides, last=True)
     (first,), (second,) = upper, lower
     (winner,), (loser,) = bracket.play("final-1", [first, second], last=False)

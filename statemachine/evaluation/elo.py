@@ -1,14 +1,16 @@
-"""Elo ratings, computed from the counted results when they are read.
+"""Elo ratings, computed on demand from the recorded match results.
 
-The replicated state holds integers only. Every node computes the same ratings, because it reads the same sums in the
+The replicated state holds only integers. Every node computes the same ratings, because it reads the same totals in the
 same order.
 
-Model: in a game of two teams with seats s_a and s_b and strengths g_a and g_b, a's team wins with probability
-s_a g_a / (s_a g_a + s_b g_b): Bradley-Terry for one seat each, Plackett-Luce's first place for more. A draw is half
-a win for both. Each pair that met gets two virtual draws, so a clean sheet stays finite. Baselines that are
-pinned hold their rating; everything else is the maximum of the likelihood, by Newton's method on its
-concave logarithm. Standard errors are from the inverse of the Fisher information: against the pinned baselines, or
-against the mean of a set that never met one.
+In a game between two teams with seat counts s_a and s_b and strengths g_a and g_b, team a wins with probability
+s_a g_a / (s_a g_a + s_b g_b). This is the Bradley-Terry model for one seat each, and the Plackett-Luce probability of
+first place for more seats. A draw counts as half a win for each side. Two virtual draws are added for each pair that
+has played, so that a perfect score gives a finite rating.
+
+Pinned baselines have fixed ratings. All other ratings are maximum-likelihood estimates, found with Newton's method on
+the concave log-likelihood. Standard errors come from the inverse Fisher information. They are relative to the pinned
+baselines or, for players that no games connect to a pinned baseline, to the mean rating of those players.
 """
 
 from __future__ import annotations
@@ -31,36 +33,36 @@ from statemachine.state import State
 from statemachine.tallies import ConfigResults, added, games_of, score_of
 from statemachine.types import MatchResult
 
-#: Elo points per natural-logarithm unit of strength
+#: Elo points per unit of log strength (natural logarithm).
 SCALE = 400 / math.log(10)
-#: where a set of participants that never met a pinned one is centred
+#: Mean rating of a set of players that no games connect to a pinned baseline.
 UNANCHORED_ELO = 1500.0
 PINNED: Mapping[str, float] = {"random": 400.0}
 VIRTUAL_DRAWS = 2.0
-#: games of a pair that take the place of those that promoted one of the two
+#: Once a pair has played this many other games, its rating excludes the games that promoted one of the two.
 IMPARTIAL_GAMES = 100
 MAX_STEPS = 200
-#: no longer step is left to go, in units of log strength
+#: Convergence threshold for the Newton step, in units of log strength.
 CLOSE = 1e-9
-#: a Newton step is cut to this many units of log strength, about 500 Elo
+#: Maximum size of a Newton step, in units of log strength (about 500 Elo).
 STEP_LIMIT = 3.0
 #: From this feature level on, the leader fits ratings in a worker thread and records the result in the state.
 RECORDED_RATING_LEVEL = 4
 
 
 def table_of(state: State, config: str) -> ConfigResults:
-    """The sums of one config, its models and those of its branches, kept until one of these rows is written."""
+    """Return the pairwise results and models of a config and its branches, cached until one of those rows changes."""
     index = state.index
     game = index.game_of(config)
     table = index.rated.get(game)
     if table is None:
-        sums = index.standings.get(game, {})
-        # In the order of their keys: a snapshot need not have them in the order in which they were written. They
-        # stay in it, since what is in order but for a few is sorted much faster.
-        ordered = sorted(sums.items())
-        sums.clear()
-        sums.update(ordered)
-        rows = tuple([row for row in sums.values() if row.tally])
+        standings = index.standings.get(game, {})
+        # Sort by key, because a snapshot need not preserve insertion order. Store the sorted order in the index too,
+        # since nearly sorted data sorts much faster the next time.
+        ordered = sorted(standings.items())
+        standings.clear()
+        standings.update(ordered)
+        rows = tuple([row for row in standings.values() if row.tally])
         keys = (game, *index.branches.get(game, ()))
         models = {digest: state.models[digest] for key in keys for _, digest in index.models.get(key, ())}
         table = index.rated[game] = ConfigResults(game, rows, models, promoting_games(state, models.values()))
@@ -68,35 +70,35 @@ def table_of(state: State, config: str) -> ConfigResults:
 
 
 def promoting_games(state: State, models: Iterable[Model]) -> dict[str, MatchResult]:
-    """By the key of the pair, the games that promoted these models against the champions before them."""
-    found = {}
+    """Return the results of the gauntlets that promoted these models, keyed by player pair."""
+    results = {}
     for model in models:
-        test = promoting_test(state, model)
-        if test is not None:
-            them = test.spec.opponent
-            us = f"{model.digest}@{them.partition('@')[2]}"
-            found[pair_key(state.index.game_of(model.config), us, them)] = MatchResult(
-                us, them, test.tally, test.histogram
+        gauntlet = promoting_test(state, model)
+        if gauntlet is not None:
+            opponent = gauntlet.spec.opponent
+            candidate = f"{model.digest}@{opponent.partition('@')[2]}"
+            results[pair_key(state.index.game_of(model.config), candidate, opponent)] = MatchResult(
+                candidate, opponent, gauntlet.tally, gauntlet.histogram
             )
-    return found
+    return results
 
 
-def impartial(row: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
-    """The sum of a pair without the games that promoted one of the two, once it has enough others.
+def impartial(standing: PairStanding, promoting: Mapping[str, MatchResult]) -> PairStanding:
+    """Return a pair's totals without the games that promoted one of the two players, if enough other games remain.
 
-    A model is promoted when its games went well, so these say more of it than is true.
+    A model is promoted because those games went well, so including them overestimates its strength.
     """
-    games = promoting.get(pair_key(row.config, row.a, row.b))
+    games = promoting.get(pair_key(standing.config, standing.a, standing.b))
     if games is None:
-        return row
-    rest = added(row, games, -1)
-    # Below feature level 2 a match that was voided later is still in the sum of its test.
-    whole = all(min(t.wins_a, t.wins_b, t.draws) >= 0 for t in rest.tally)
-    return rest if whole and games_of(rest.tally) >= IMPARTIAL_GAMES else row
+        return standing
+    remainder = added(standing, games, -1)
+    # Below feature level 2, a match that is voided after the verdict remains in its gauntlet's totals.
+    is_consistent = all(min(t.wins_a, t.wins_b, t.draws) >= 0 for t in remainder.tally)
+    return remainder if is_consistent and games_of(remainder.tally) >= IMPARTIAL_GAMES else standing
 
 
 class _Meeting(Struct, frozen=True):
-    """Games of i against j: i's share of the wins, all games, and log(seats_j / seats_i)."""
+    """Games between players i and j: i's wins (with partial credit for draws), game count, log(seats_j / seats_i)."""
 
     i: int
     j: int
@@ -106,19 +108,19 @@ class _Meeting(Struct, frozen=True):
 
 
 def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
-    """Rate the participants of one config, best first; those of its branches too if the table names no config."""
-    standings = [impartial(row, table.promoting) for row in table.standings]
-    names = sorted({n for row in standings for n in (row.a, row.b)})
-    place = {name: k for k, name in enumerate(names)}
-    meetings = list(_meetings(standings, place))
-    theta, errors, anchored = rate(len(names), meetings, {place[n]: e for n, e in pinned.items() if n in place})
+    """Rate the players of one config, strongest first. If the table names no config, include branch models too."""
+    standings = [impartial(entry, table.promoting) for entry in table.standings]
+    names = sorted({n for entry in standings for n in (entry.a, entry.b)})
+    indices = {name: k for k, name in enumerate(names)}
+    meetings = list(_meetings(standings, indices))
+    theta, errors, anchored = rate(len(names), meetings, {indices[n]: e for n, e in pinned.items() if n in indices})
     totals = _totals(standings)
     rows = []
-    for name, k in place.items():
+    for name, k in indices.items():
         wins, losses, draws = totals[name]
         digest = _trained(name)
-        row = table.models.get(digest)
-        if row is not None and row.config != table.config != "":
+        entry = table.models.get(digest)
+        if entry is not None and entry.config != table.config != "":
             continue
         rows.append(
             Ranking(
@@ -131,8 +133,8 @@ def rankings(table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list
                 draws=draws,
                 anchored=anchored[k],
                 model=digest,
-                generation=row.generation if row else -1,
-                status=str(row.status) if row else "baseline",
+                generation=entry.generation if entry else -1,
+                status=str(entry.status) if entry else "baseline",
             )
         )
     return sorted(rows, key=lambda r: (-r.elo, r.participant))
@@ -149,7 +151,7 @@ def target_reached(state: State, key: str) -> str:
         table = table_of(state, key)
         elo = _cached_rating(champion, tuple(impartial(row, table.promoting) for row in table.standings))
     reached = elo is not None and elo >= config.target_elo
-    return f"its champion is rated {elo}, and `target_elo` is {config.target_elo}" if reached else ""
+    return f"its champion's Elo rating of {elo} has reached `target_elo` ({config.target_elo})" if reached else ""
 
 
 def recorded_rating(state: State, key: str) -> int | None:
@@ -172,24 +174,24 @@ def _cached_rating(model: str, standings: tuple[PairStanding, ...]) -> int | Non
 def rate(
     n: int, meetings: Sequence[_Meeting], pinned: Mapping[int, float]
 ) -> tuple[list[float], list[float], list[bool]]:
-    """Maximum-likelihood Elo, standard error and anchoring of n participants."""
+    """Return the maximum-likelihood Elo, standard error and anchored flag of each of `n` players."""
     elo = [0.0] * n
     errors = [0.0] * n
     anchored = [False] * n
-    for part in _components(n, meetings):
-        inside = set(part)
-        met = [m for m in meetings if m.i in inside]
-        held = {k: pinned[k] / SCALE for k in part if k in pinned}
-        centred = not held
+    for component in _components(n, meetings):
+        members = set(component)
+        component_meetings = [m for m in meetings if m.i in members]
+        fixed = {k: pinned[k] / SCALE for k in component if k in pinned}
+        centred = not fixed
         if centred:
-            # Only differences are known: hold one, then move the set to its centre.
-            held = {part[0]: 0.0}
-        theta, factors = _newton(part, met, held)
+            # Only rating differences are determined, so fix one player and then shift the set to its target mean.
+            fixed = {component[0]: 0.0}
+        theta, factors = _newton(component, component_meetings, fixed)
         variance = _variances(factors)
         if centred:
-            variance = _centred(variance, factors, part)
-        shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(part) if centred else 0.0
-        for k in part:
+            variance = _centred(variance, factors, component)
+        shift = UNANCHORED_ELO - SCALE * sum(theta.values()) / len(component) if centred else 0.0
+        for k in component:
             elo[k] = pinned[k] if k in pinned else SCALE * theta[k] + shift
             errors[k] = SCALE * math.sqrt(max(variance.get(k, 0.0), 0.0))
             anchored[k] = not centred
@@ -197,19 +199,19 @@ def rate(
 
 
 def most_telling(standings: Iterable[PairStanding], players: Sequence[str], games: int) -> tuple[str, str]:
-    """The two players whose next games make the ratings of all of them most certain.
+    """Return the pair of players whose next games would most reduce the total uncertainty of the ratings.
 
-    `players` are in the order in which they became champions, so that neighbours are of about the same strength until
-    they have met. Adding information w to the difference d of two players takes w |C d|^2 / (1 + w d'C d) from the sum
-    of the squared errors, with C the covariance of the ratings.
+    `players` must be in order of promotion. Adjacent players are assumed to be about equally strong until they have
+    played each other. Adding information w about the difference d between two players reduces the sum of the squared
+    errors by w |C d|^2 / (1 + w d'C d), where C is the covariance matrix of the ratings.
     """
-    place = {name: k for k, name in enumerate(players)}
-    met = [*_meetings((row for row in standings if row.a in place and row.b in place), place)]
-    met += [_Meeting(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
-    held = {place[name]: elo / SCALE for name, elo in PINNED.items() if name in place} or {0: 0.0}
-    theta, factors = _newton([*place.values()], met, held)
-    free = [k for k in place.values() if k not in held]
-    zero = dict.fromkeys(place.values(), 0.0)
+    indices = {name: k for k, name in enumerate(players)}
+    meetings = [*_meetings((row for row in standings if row.a in indices and row.b in indices), indices)]
+    meetings += [_Meeting(k, k + 1, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0) for k in range(len(players) - 1)]
+    fixed = {indices[name]: elo / SCALE for name, elo in PINNED.items() if name in indices} or {0: 0.0}
+    theta, factors = _newton([*indices.values()], meetings, fixed)
+    free = [k for k in indices.values() if k not in fixed]
+    zero = dict.fromkeys(indices.values(), 0.0)
     columns = [zero | _solved(factors, dict.fromkeys(free, 0.0) | {k: 1.0}) if k in free else zero for k in zero]
 
     def gain(pair: tuple[int, int]) -> float:
@@ -219,20 +221,20 @@ def most_telling(standings: Iterable[PairStanding], players: Sequence[str], game
         weight = games * p * (1 - p)
         return weight * sum(x * x for x in change) / (1 + weight * (change[i] - change[j]))
 
-    i, j = max(combinations(place.values(), 2), key=gain)
+    i, j = max(combinations(indices.values(), 2), key=gain)
     return players[i], players[j]
 
 
 def expected_score(elo: float, part: float = 0.5) -> float:
-    """Share of the points for a side that is `elo` stronger and has this part of the seats."""
+    """Return the expected score of a side that is `elo` points stronger and has the fraction `part` of the seats."""
     odds = 10 ** (elo / 400) * part
     return odds / (odds + 1 - part)
 
 
-def _meetings(standings: Iterable[PairStanding], place: Mapping[str, int]) -> Iterable[_Meeting]:
-    for row in standings:
-        i, j = place[row.a], place[row.b]
-        for t in row.tally:
+def _meetings(standings: Iterable[PairStanding], indices: Mapping[str, int]) -> Iterable[_Meeting]:
+    for standing in standings:
+        i, j = indices[standing.a], indices[standing.b]
+        for t in standing.tally:
             won = t.wins_a + t.draws * t.seats_a / (t.seats_a + t.seats_b)
             yield _Meeting(i, j, won, float(t.games), math.log(t.seats_b / t.seats_a))
         yield _Meeting(i, j, VIRTUAL_DRAWS / 2, VIRTUAL_DRAWS, 0.0)
@@ -249,7 +251,7 @@ def _totals(standings: Iterable[PairStanding]) -> dict[str, tuple[int, int, int]
 
 
 def _components(n: int, meetings: Iterable[_Meeting]) -> list[list[int]]:
-    """Sets of participants connected by games, each in ascending order."""
+    """Return the connected components of the graph of games, each with its players in ascending order."""
     root = list(range(n))
 
     def find(k: int) -> int:
@@ -261,56 +263,57 @@ def _components(n: int, meetings: Iterable[_Meeting]) -> list[list[int]]:
     for m in meetings:
         a, b = find(m.i), find(m.j)
         root[max(a, b)] = min(a, b)
-    parts: dict[int, list[int]] = {}
+    components: dict[int, list[int]] = {}
     for k in range(n):
-        parts.setdefault(find(k), []).append(k)
-    return list(parts.values())
+        components.setdefault(find(k), []).append(k)
+    return list(components.values())
 
 
 def _newton(
-    part: list[int], meetings: Sequence[_Meeting], held: Mapping[int, float]
+    component: list[int], meetings: Sequence[_Meeting], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
-    """Strengths in log units, and the eliminated information of those that are not held.
+    """Return the log strengths, and the factorized information matrix of the players whose ratings are not fixed.
 
-    Who met one other alone says nothing of anybody else, so most models, which met the champion of their time and were
-    rejected, are placed beside it when the others are.
+    A player with only one opponent does not affect any other rating. Most models are such leaves: they played only the
+    current champion and were rejected. Leaves are rated relative to their opponents after the other players are fitted.
     """
-    hangers = _hangers(meetings, held)
-    outside = {k for k, _, _ in hangers}
-    core = [m for m in meetings if m.i not in outside and m.j not in outside]
-    theta, factors = _newton_of_core([k for k in part if k not in outside], core, held)
-    first = []
-    for k, other, games in reversed(hangers):
+    leaves = _hangers(meetings, fixed)
+    leaf_players = {k for k, _, _ in leaves}
+    core = [m for m in meetings if m.i not in leaf_players and m.j not in leaf_players]
+    theta, factors = _newton_of_core([k for k in component if k not in leaf_players], core, fixed)
+    leaf_factors = []
+    for k, opponent, games in reversed(leaves):
         distance, weight = _distance(games)
-        theta[k] = theta[other] + distance
-        first.append((k, weight, [] if other in held else [(other, -1.0)]))
-    return theta, [*reversed(first), *factors]
+        theta[k] = theta[opponent] + distance
+        leaf_factors.append((k, weight, [] if opponent in fixed else [(opponent, -1.0)]))
+    return theta, [*reversed(leaf_factors), *factors]
 
 
-#: games of one participant against another: its share of the wins, all games, and log(their seats / its seats)
+#: One player's games against another: wins (with partial credit for draws), game count, log(opponent seats / own
+#: seats).
 _Games = list[tuple[float, float, float]]
 
 
-def _hangers(meetings: Iterable[_Meeting], held: Collection[int]) -> list[tuple[int, int, _Games]]:
-    """Participants that met one other alone, whom they met, and their games; without these others may be such too."""
-    met: dict[int, dict[int, _Games]] = {}
+def _hangers(meetings: Iterable[_Meeting], fixed: Collection[int]) -> list[tuple[int, int, _Games]]:
+    """Repeatedly remove players that have only one opponent, and return each with its opponent and their games."""
+    opponents: dict[int, dict[int, _Games]] = {}
     for m in meetings:
-        met.setdefault(m.i, {}).setdefault(m.j, []).append((m.won, m.games, m.bias))
-        met.setdefault(m.j, {}).setdefault(m.i, []).append((m.games - m.won, m.games, -m.bias))
-    found = []
-    queue = [k for k, others in met.items() if len(others) == 1 and k not in held]
+        opponents.setdefault(m.i, {}).setdefault(m.j, []).append((m.won, m.games, m.bias))
+        opponents.setdefault(m.j, {}).setdefault(m.i, []).append((m.games - m.won, m.games, -m.bias))
+    leaves = []
+    queue = [k for k, others in opponents.items() if len(others) == 1 and k not in fixed]
     for k in queue:
-        ((other, games),) = met.pop(k).items()
-        found.append((k, other, games))
-        del met[other][k]
-        if len(met[other]) == 1 and other not in held:
-            queue.append(other)
-    return found
+        ((opponent, games),) = opponents.pop(k).items()
+        leaves.append((k, opponent, games))
+        del opponents[opponent][k]
+        if len(opponents[opponent]) == 1 and opponent not in fixed:
+            queue.append(opponent)
+    return leaves
 
 
 def _distance(games: _Games) -> tuple[float, float]:
-    """How much stronger one of two is in log units, and how much its games say about that."""
-    won, played = sum([one[0] for one in games]), sum([one[1] for one in games])
+    """Return a player's advantage over one opponent in log strength, and the Fisher information of that estimate."""
+    won, played = sum([entry[0] for entry in games]), sum([entry[1] for entry in games])
     distance = math.log(won / (played - won))
     for _ in range(MAX_STEPS):
         slope = weight = 0.0
@@ -326,11 +329,11 @@ def _distance(games: _Games) -> tuple[float, float]:
 
 
 def _newton_of_core(
-    part: list[int], meetings: Sequence[_Meeting], held: Mapping[int, float]
+    players: list[int], meetings: Sequence[_Meeting], fixed: Mapping[int, float]
 ) -> tuple[dict[int, float], list[_Factor]]:
-    start = sum(held.values()) / len(held)
-    theta = {k: held.get(k, start) for k in part}
-    free = [k for k in part if k not in held]
+    start = sum(fixed.values()) / len(fixed)
+    theta = {k: fixed.get(k, start) for k in players}
+    free = [k for k in players if k not in fixed]
     factors: list[_Factor] = []
     for _ in range(MAX_STEPS):
         gradient = dict.fromkeys(free, 0.0)
@@ -349,23 +352,23 @@ def _newton_of_core(
         factors = _factors(information)
         step = _solved(factors, gradient)
         longest = max((abs(s) for s in step.values()), default=0.0)
-        cut = min(1.0, STEP_LIMIT / longest) if longest else 1.0
+        scale = min(1.0, STEP_LIMIT / longest) if longest else 1.0
         for k, s in step.items():
-            theta[k] += cut * s
+            theta[k] += scale * s
         if longest < CLOSE:
             break
     return theta, factors
 
 
-#: an eliminated row: its number, its pivot, and what of it is taken from each row that came after it
+#: An eliminated matrix row: its index, its pivot, and its multiplier for each row that is eliminated later.
 _Factor = tuple[int, float, list[tuple[int, float]]]
 
 
 def _factors(rows: dict[int, dict[int, float]]) -> list[_Factor]:
-    """Eliminate a symmetric positive definite matrix of sparse rows, used up by it.
+    """Factorize a sparse symmetric positive definite matrix by Gaussian elimination. This consumes `rows`.
 
-    The row with the fewest others first: most models met a champion or two, so next to nothing is filled in and
-    hundreds of models take milliseconds.
+    The row with the fewest entries is eliminated first. Most models have played only one or two champions, so there is
+    almost no fill-in, and hundreds of models take milliseconds.
     """
     queue = [(len(row), k) for k, row in rows.items()]
     heapify(queue)
@@ -373,69 +376,74 @@ def _factors(rows: dict[int, dict[int, float]]) -> list[_Factor]:
     while queue:
         size, k = heappop(queue)
         if k not in rows or len(rows[k]) != size:
-            continue  # it was eliminated, or has another place in the queue
+            continue  # Stale heap entry: the row was eliminated or its size changed.
         row = rows.pop(k)
         pivot = row.pop(k)
-        shares = [(j, x / pivot) for j, x in row.items()]
-        for j, share in shares:
-            other = rows[j]
-            del other[k]
+        multipliers = [(j, x / pivot) for j, x in row.items()]
+        for j, multiplier in multipliers:
+            other_row = rows[j]
+            del other_row[k]
             for i, x in row.items():
-                other[i] = other.get(i, 0.0) - share * x
-            heappush(queue, (len(other), j))
-        factors.append((k, pivot, shares))
+                other_row[i] = other_row.get(i, 0.0) - multiplier * x
+            heappush(queue, (len(other_row), j))
+        factors.append((k, pivot, multipliers))
     return factors
 
 
 def _solved(factors: Sequence[_Factor], right: Mapping[int, float]) -> dict[int, float]:
-    """The solution of the eliminated system for one right side."""
-    found = dict(right)
-    for k, _, shares in factors:
-        for j, share in shares:
-            found[j] -= share * found[k]
-    for k, pivot, shares in reversed(factors):
-        found[k] = found[k] / pivot - sum(share * found[j] for j, share in shares)
-    return found
+    """Solve the factorized system for one right-hand side."""
+    solution = dict(right)
+    for k, _, multipliers in factors:
+        for j, multiplier in multipliers:
+            solution[j] -= multiplier * solution[k]
+    for k, pivot, multipliers in reversed(factors):
+        solution[k] = solution[k] / pivot - sum(multiplier * solution[j] for j, multiplier in multipliers)
+    return solution
 
 
 def _variances(factors: Sequence[_Factor]) -> dict[int, float]:
-    """The diagonal of the inverse.
+    """Return the diagonal of the inverse matrix, using Takahashi's recursion.
 
-    From the last row back each needs only the entries between the rows that were left when it was eliminated, and these
-    are known by then: Takahashi's recursion.
+    Rows are processed in reverse elimination order. Each row needs only the entries between rows that were eliminated
+    after it, and those entries have already been computed.
     """
     inverse: dict[int, dict[int, float]] = {}
-    for k, pivot, shares in reversed(factors):
+    for k, pivot, multipliers in reversed(factors):
         row = {}
-        for i, _ in shares:
-            of_i = inverse[i]
-            row[i] = -sum([share * (of_i[j] if j in of_i else inverse[j][i]) for j, share in shares])
-        row[k] = 1 / pivot - sum([share * row[j] for j, share in shares])
+        for i, _ in multipliers:
+            inverse_row = inverse[i]
+            row[i] = -sum(
+                [multiplier * (inverse_row[j] if j in inverse_row else inverse[j][i]) for j, multiplier in multipliers]
+            )
+        row[k] = 1 / pivot - sum([multiplier * row[j] for j, multiplier in multipliers])
         inverse[k] = row
     return {k: row[k] for k, row in inverse.items()}
 
 
-def _centred(variances: Mapping[int, float], factors: Sequence[_Factor], part: Sequence[int]) -> dict[int, float]:
-    """Variances of the distances from a set's mean, from those of the distances from the one that was held.
+def _centred(variances: Mapping[int, float], factors: Sequence[_Factor], component: Sequence[int]) -> dict[int, float]:
+    """Convert variances relative to the fixed player into variances relative to the component's mean.
 
-    With C the covariance there, that is C[k, k] - 2 mean(C[k]) + mean(C); whom it was held by does not matter.
+    For covariance matrix C, the result is C[k, k] - 2 mean(C[k]) + mean(C), regardless of which player was fixed.
     """
-    to_mean = _solved(factors, dict.fromkeys(variances, 1 / len(part)))
-    of_mean = sum(to_mean.values()) / len(part)
-    return {k: variances.get(k, 0.0) - 2 * to_mean.get(k, 0.0) + of_mean for k in part}
+    covariance_with_mean = _solved(factors, dict.fromkeys(variances, 1 / len(component)))
+    mean_variance = sum(covariance_with_mean.values()) / len(component)
+    return {k: variances.get(k, 0.0) - 2 * covariance_with_mean.get(k, 0.0) + mean_variance for k in component}
 
 
 def _trained(participant: str) -> str:
-    """The model that a participant plays with; empty for a baseline, and for weights of a heuristic."""
+    """Return the digest of a participant's model, or "" for a baseline or for heuristic weights."""
     return "" if participant.endswith(f"@{HEURISTIC}") else model_of(participant)
 
 
 def models_among(ranks: Iterable[Ranking]) -> list[Ranking]:
-    """Each model as it plays most. With another engine it is another participant, perhaps comparable with nobody."""
-    usual = {_trained(row.participant): row for row in sorted(ranks, key=lambda row: (row.anchored, row.games))}
-    return [row for digest, row in usual.items() if digest]
+    """Return one ranking per model, preferring anchored rankings and then the ranking with the most games.
+
+    A model that plays with a different engine is a separate participant, whose rating may not be comparable to others.
+    """
+    by_model = {_trained(row.participant): row for row in sorted(ranks, key=lambda row: (row.anchored, row.games))}
+    return [row for digest, row in by_model.items() if digest]
 
 
 def champion_among(ranks: Iterable[Ranking]) -> Ranking | None:
-    """The champion as it plays most."""
+    """Return the champion's ranking as chosen by `models_among`, or None."""
     return next((row for row in models_among(ranks) if row.status == ModelStatus.CHAMPION), None)

@@ -1,7 +1,7 @@
-"""Match results. A match counts once by its ID and is summed per pair of participants (`PairStanding`).
+"""Match results. Each match ID is counted once, and results are totaled per pair of participants (`PairStanding`).
 
 A participant is a baseline ("random") or a model with its search settings ("<sha256>@policy-only"). Voiding a match
-subtracts exactly what it added.
+subtracts exactly the amounts that it added.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ def add_match(
     gauntlet: str = "",
     counted: InPlan | UnsetType = UNSET,
 ) -> dict[str, object]:
-    """Count a match once; a repeat with the same content is answered, other content is refused."""
-    old = txn.matches.get(match)
-    if old is not None:
-        if old.result == result and old.config == txn.state.index.game_of(config):
+    """Record a match. Repeating an identical result is idempotent; a different result for the same ID is refused."""
+    existing = txn.matches.get(match)
+    if existing is not None:
+        if existing.result == result and existing.config == txn.state.index.game_of(config):
             return {"match": match, "repeat": True}
-        raise Refused(Code.CONFLICT, f"match {match!r} was recorded with other results; void it first")
+        raise Refused(Code.CONFLICT, f"match {match!r} is already recorded with different results; void it first")
     check_match(txn, config, result)
     game = txn.state.index.game_of(config)
     txn.matches.put(match, Match(match, game, result, txn.now_ms, peer, gauntlet, counted=counted))
@@ -46,12 +46,12 @@ def add_match(
 
 
 def check_match(txn: Txn, config: str, result: MatchResult) -> None:
-    """Refuse a result that cannot be true: no games, oneself, groups that are not the games, another config's model."""
+    """Refuse a result with no games, identical players, an inconsistent histogram, or a model of another config."""
     games = games_of(result.tally)
     if games == 0:
-        raise Refused(Code.INVALID, f"{result.a[:20]} against {result.b[:20]}: no game was played, that is no result")
+        raise Refused(Code.INVALID, f"invalid result for {result.a[:20]} against {result.b[:20]}: no games were played")
     if result.a == result.b:
-        raise Refused(Code.INVALID, f"{result.a[:20]} cannot play against itself for a rating")
+        raise Refused(Code.INVALID, f"{result.a[:20]} cannot play a rated match against itself")
     won, drawn, _ = score_of(result.tally)
     points = 2 * won + drawn
     groups = sum(result.histogram)
@@ -59,43 +59,46 @@ def check_match(txn: Txn, config: str, result: MatchResult) -> None:
     if result.histogram and (half_points != points or groups * (len(result.histogram) - 1) != 2 * games):
         raise Refused(
             Code.INVALID,
-            f"{result.a[:20]} against {result.b[:20]}: the histogram holds {half_points} half points "
-            f"in {groups} groups, the tally {points} in {games} games",
+            f"inconsistent result for {result.a[:20]} against {result.b[:20]}: the histogram (half points: "
+            f"{half_points}, groups: {groups}) does not match the tally (half points: {points}, games: {games})",
         )
     for participant in (result.a, result.b):
         check_participant(txn, config, participant)
 
 
 def check_participant(txn: Txn, config: str, participant: str) -> None:
-    """Refuse a participant whose model is unknown, or of another config."""
+    """Refuse a participant whose model is unknown or belongs to another config."""
     digest = model_of(participant)
     model = txn.models.get(digest) or _weights(txn, digest) if digest else None
     if digest and model is None:
-        raise Refused(Code.NOT_FOUND, f"participant {participant[:20]} names a model nobody registered")
+        raise Refused(Code.NOT_FOUND, f"participant {participant[:20]} refers to a model that is not registered")
     game_of = txn.state.index.game_of
     if model is not None and game_of(model.config) != game_of(config):
-        raise Refused(Code.INVALID, f"participant {participant[:20]} plays {model.config}, the match is of {config}")
+        raise Refused(
+            Code.INVALID,
+            f"participant {participant[:20]} belongs to config {model.config}, but the match is for {config}",
+        )
 
 
 def _weights(txn: Txn, digest: str) -> Artifact | None:
-    """The file of a player that is a heuristic with weights of its own."""
-    row = txn.artifacts.get(digest) if txn.cluster.feature_level >= 3 else None
-    return row if row is not None and row.kind == HEURISTIC else None
+    """Return the artifact with this digest if it contains heuristic weights."""
+    artifact = txn.artifacts.get(digest) if txn.cluster.feature_level >= 3 else None
+    return artifact if artifact is not None and artifact.kind == HEURISTIC else None
 
 
-def subtract_match(txn: Txn, row: Match, reason: str) -> None:
-    """Take a match that is not void out of the sums of its pair."""
-    _add_to_standing(txn, row.config, row.result, -1)
-    txn.matches.change(row.match, voided=reason or "void")
-    txn.emit("MatchVoided", row.match, config=row.config, reason=reason)
+def subtract_match(txn: Txn, match: Match, reason: str) -> None:
+    """Void a match and subtract it from its pair's totals. The match must not already be void."""
+    _add_to_standing(txn, match.config, match.result, -1)
+    txn.matches.change(match.match, voided=reason or "void")
+    txn.emit("MatchVoided", match.match, config=match.config, reason=reason)
 
 
 def _add_to_standing(txn: Txn, config: str, result: MatchResult, sign: int) -> None:
     key = pair_key(config, result.a, result.b)
     a, b = sorted((result.a, result.b))
-    row = txn.standings.get(key) or txn.standings.put(key, PairStanding(config, a, b))
-    if row.matches + sign == 0:
+    standing = txn.standings.get(key) or txn.standings.put(key, PairStanding(config, a, b))
+    if standing.matches + sign == 0:
         txn.standings.delete(key)
         return
-    row = added(row, result, sign)
-    txn.standings.change(key, tally=row.tally, histogram=row.histogram, matches=row.matches)
+    standing = added(standing, result, sign)
+    txn.standings.change(key, tally=standing.tally, histogram=standing.histogram, matches=standing.matches)

@@ -1,7 +1,8 @@
-"""One match of a plan, and the table that the matches make.
+"""The matches of a tournament or A/B test, and the standings computed from them.
 
-A match is played until it has its games. Where one must win and both have as many points, up to as many games again are
-played, two at a time; after that the player goes on who is named first in the plan. So every match ends.
+A match continues until its required games have been played. If a match that needs a winner is tied, tiebreak games are
+played two at a time, up to twice the required number of games in total. If it is still tied, the player listed first in
+the plan advances, so every match terminates.
 """
 
 from __future__ import annotations
@@ -15,64 +16,64 @@ from statemachine.schema.plans import Plan
 from statemachine.tallies import games_of, score_of
 from statemachine.types import Format
 
-#: the sums of a plan's counted matches, by (name of the match, players in the order of their names)
+#: The totals of a plan's recorded matches, keyed by the match name and the two player names in sorted order.
 Results = Mapping[tuple[str, str, str], PairStanding]
 
-#: the formats in which each match has a winner
+#: Formats in which every match must have a winner.
 BRACKETS = frozenset({Format.SINGLE_ELIMINATION, Format.DOUBLE_ELIMINATION})
-#: a side that stays empty: the other one goes on without a game
+#: Placeholder opponent for a bye: the other player advances without playing.
 NOBODY = ""
-#: games at a time while two have as many points
+#: Number of games added at a time to break a tie.
 TIE_GAMES = 2
 NOT_PLAYED = "not played"
 
 
 class Meeting(Struct, frozen=True):
-    """A match as it stands. A side is None while it follows from matches that are not over."""
+    """The current state of a match. A side is None while it depends on an unfinished match."""
 
     name: str
     round: int
     a: str | None
     b: str | None
-    #: half points: two for a game that was won, one for a draw
+    #: Scores in half points: 2 for a win and 1 for a draw.
     points_a: int = 0
     points_b: int = 0
     games: int = 0
-    #: games that are to be played still
+    #: Number of games that remain to be played.
     missing: int = 0
-    #: whether it is known how it ended; a draw has no winner
+    #: Whether the match is finished. A drawn match has no winner.
     over: bool = False
     winner: str = ""
-    #: why it ended without its games, or not by them alone
+    #: Explanation of an outcome that the games did not decide, such as a bye or a forfeit.
     note: str = ""
 
     @property
     def loser(self) -> str:
-        """Of a match that has a winner; nobody when that one had no opponent."""
+        """The loser of a match that has a winner, or `NOBODY` for a bye."""
         return (self.b if self.winner == self.a else self.a) or NOBODY
 
 
 class Line(Struct, frozen=True):
-    """A player in the table. Points are half points, so that a draw is one."""
+    """One player's row in the standings. Points are in half points, so a draw is worth 1."""
 
     player: str
     place: int
-    #: matches
+    #: Numbers of matches won, drawn and lost.
     won: int
     drawn: int
     lost: int
     points: int
-    #: points of those that were met: what counts between players with as many of their own
+    #: Sum of the opponents' points, used to break ties.
     opponents: int
-    #: games, as half points, and their number
+    #: Half points scored in individual games, and the number of games played.
     game_points: int
     games: int
-    #: why the player is out of the plan
+    #: Reason that the player forfeited all remaining matches.
     note: str = ""
 
 
 class PlanReading(Struct, frozen=True):
-    """What a plan has come to. There is no winner while it is not over, nor when several share the first place."""
+    """The current state of a plan. `winner` is empty if the plan is unfinished or first place is shared."""
 
     meetings: tuple[Meeting, ...]
     table: tuple[Line, ...]
@@ -81,31 +82,31 @@ class PlanReading(Struct, frozen=True):
 
 
 def only_first(table: Iterable[Line]) -> str:
-    """Who has the first place alone; empty when several share it."""
-    first = [line.player for line in table if line.place == 1]
-    return first[0] if len(first) == 1 else ""
+    """Return the sole player in first place, or "" if first place is shared."""
+    leaders = [line.player for line in table if line.place == 1]
+    return leaders[0] if len(leaders) == 1 else ""
 
 
 class Record:
-    """The matches of a plan, by what was counted and who forfeited."""
+    """Computes the state of a plan's matches from the recorded results and forfeits."""
 
     def __init__(self, plan: Plan, results: Results) -> None:
         self.spec = plan.spec
         self.results = results
         self.seeds = {player: seed for seed, player in enumerate(plan.spec.players)}
-        #: players who play no more, and why
+        #: The forfeit reason of each player that has withdrawn.
         self.out = {row.player: row.reason or NOT_PLAYED for row in plan.forfeits if row.player}
         self._unplayed = {row.meeting: row.reason or NOT_PLAYED for row in plan.forfeits if not row.player}
 
     def meeting(self, name: str, number: int, a: str | None, b: str | None) -> Meeting:
-        """A match of a round. In a bracket it has a winner."""
+        """Return the state of a match in round `number`. In a bracket, a finished match always has a winner."""
         if a is None or b is None:
             return Meeting(name, number, a, b)
         if NOBODY in (a, b):
             return Meeting(name, number, a, b, over=True, winner=a or b, note="no opponent")
         won, drawn, lost = self.score(name, a, b)
         points_a, points_b, games = 2 * won + drawn, 2 * lost + drawn, won + lost + drawn
-        wanted, decisive = self.spec.games, self.spec.format in BRACKETS
+        required_games, decisive = self.spec.games, self.spec.format in BRACKETS
 
         def ended(winner: str, note: str = "") -> Meeting:
             return Meeting(name, number, a, b, points_a, points_b, games, 0, True, winner, note)
@@ -113,58 +114,63 @@ class Record:
         def first() -> str:
             return min(a, b, key=self.seeds.__getitem__) if decisive else ""
 
-        if games >= wanted:
+        if games >= required_games:
             if points_a != points_b:
                 return ended(a if points_a > points_b else b)
             if not decisive:
                 return ended("")
-            if games >= 2 * wanted:
-                return ended(first(), "as many points each; the one named first goes on")
-            wanted = games + TIE_GAMES
-        gone = [player for player in (a, b) if player in self.out]
-        if len(gone) == 1:
-            return ended(b if gone[0] == a else a, self.out[gone[0]])
-        if gone or name in self._unplayed:
-            return ended(first(), self.out[a] if gone else self._unplayed[name])
-        return Meeting(name, number, a, b, points_a, points_b, games, wanted - games)
+            if games >= 2 * required_games:
+                return ended(first(), "tied on points; the player listed first advances")
+            required_games = games + TIE_GAMES
+        withdrawn = [player for player in (a, b) if player in self.out]
+        if len(withdrawn) == 1:
+            return ended(b if withdrawn[0] == a else a, self.out[withdrawn[0]])
+        if withdrawn or name in self._unplayed:
+            return ended(first(), self.out[a] if withdrawn else self._unplayed[name])
+        return Meeting(name, number, a, b, points_a, points_b, games, required_games - games)
 
     def sums(self, name: str, a: str, b: str) -> PairStanding | None:
-        """What two players came to in one match."""
+        """Return the recorded totals of two players in the named match, if any."""
         return self.results.get((name, a, b) if a < b else (name, b, a))
 
     def has_games(self, name: str, a: str, b: str) -> bool:
-        """Whether a match has all of its games; quicker than to read it."""
-        row = self.sums(name, a, b)
-        return row is not None and games_of(row.tally) >= self.spec.games
+        """Return whether a match has all its required games. This is faster than calling `meeting`."""
+        standing = self.sums(name, a, b)
+        return standing is not None and games_of(standing.tally) >= self.spec.games
 
     def score(self, name: str, a: str, b: str) -> tuple[int, int, int]:
-        """Games of one match that a won, that were drawn, and that b won."""
-        row = self.sums(name, a, b)
-        if row is None:
+        """Return the numbers of wins for `a`, draws, and wins for `b` in the named match."""
+        standing = self.sums(name, a, b)
+        if standing is None:
             return 0, 0, 0
-        score = score_of(row.tally)
-        return score if a == row.a else score[::-1]
+        score = score_of(standing.tally)
+        return score if a == standing.a else score[::-1]
 
     def table(self, meetings: Iterable[Meeting], reached: Mapping[str, int] | None = None) -> tuple[Line, ...]:
-        """The players, best first. `reached` is how far each came in a bracket, which then decides the places."""
+        """Return the standings, best first. In a bracket, `reached` (each player's last round) sets the places."""
         counts = {player: [0, 0, 0, 0, 0] for player in self.spec.players}
-        met: dict[str, list[str]] = {player: [] for player in counts}
-        for row in meetings:
-            if reached is not None and NOBODY in (row.a, row.b):
+        opponents_played: dict[str, list[str]] = {player: [] for player in counts}
+        for meeting in meetings:
+            if reached is not None and NOBODY in (meeting.a, meeting.b):
                 continue
-            for player, other, mine in ((row.a, row.b, row.points_a), (row.b, row.a, row.points_b)):
+            for player, opponent, half_points in (
+                (meeting.a, meeting.b, meeting.points_a),
+                (meeting.b, meeting.a, meeting.points_b),
+            ):
                 if not player:
                     continue
                 count = counts[player]
-                count[3] += mine
-                count[4] += row.games
-                if row.over:
-                    # A match that was not played, and that nobody won, is lost by both.
-                    in_vain = bool(row.winner or row.note)
-                    count[0 if row.winner == player else 2 if in_vain else 1] += 1
-                    met[player] += [other] if other else []
+                count[3] += half_points
+                count[4] += meeting.games
+                if meeting.over:
+                    # An unplayed match without a winner counts as a loss for both players.
+                    is_loss = bool(meeting.winner or meeting.note)
+                    count[0 if meeting.winner == player else 2 if is_loss else 1] += 1
+                    opponents_played[player] += [opponent] if opponent else []
         points = {player: 2 * count[0] + count[1] for player, count in counts.items()}
-        opponents = {player: sum(points[other] for other in others) for player, others in met.items()}
+        opponents = {
+            player: sum(points[opponent] for opponent in others) for player, others in opponents_played.items()
+        }
 
         def rank(player: str) -> tuple[int, ...]:
             if reached is not None:
@@ -179,6 +185,8 @@ class Record:
                 place = number
             won, drawn, lost, game_points, games = counts[player]
             note = self.out.get(player, "")
-            own = points[player]
-            lines.append(Line(player, place, won, drawn, lost, own, opponents[player], game_points, games, note))
+            player_points = points[player]
+            lines.append(
+                Line(player, place, won, drawn, lost, player_points, opponents[player], game_points, games, note)
+            )
         return tuple(lines)

@@ -1,4 +1,4 @@
-"""What a plan of matches has come to, and which matches are next: functions of its row and the counted matches."""
+"""Computes a plan's standings and next matches from its row and its recorded results."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from statemachine.schema.plans import Plan
 from statemachine.state import State
 from statemachine.types import Format
 
-#: the only match of a test
+#: Name of the single match in an A/B test.
 TEST = "test"
 
 _READ: Mapping[Format, Callable[[Record], PlanReading]] = {
@@ -26,12 +26,12 @@ _READ: Mapping[Format, Callable[[Record], PlanReading]] = {
 
 
 def results_of(state: State, plan: str) -> Results:
-    """The sums of a plan's counted matches."""
+    """Return the totals of a plan's recorded matches."""
     return state.index.meetings.get(plan, {})
 
 
 def read(plan: Plan, results: Results) -> PlanReading:
-    """The matches of a plan, its table, and whether it is over."""
+    """Return a plan's matches, its standings, and whether it is finished."""
     record = Record(plan, results)
     if plan.spec.format in TESTS:
         return _read_test(record)
@@ -39,7 +39,7 @@ def read(plan: Plan, results: Results) -> PlanReading:
 
 
 def next_meetings(plan: Plan, results: Results) -> list[Meeting]:
-    """The matches that are to be played now; nobody is in two of them."""
+    """Return the matches that can be played now. No player appears in more than one."""
     if plan.spec.format is Format.ROUND_ROBIN:
         return [*rounds.due(Record(plan, results))]
     return [meeting for meeting in read(plan, results).meetings if meeting.missing]
@@ -49,7 +49,7 @@ def _read_test(record: Record) -> PlanReading:
     a, b = record.spec.players
     meeting = record.meeting(TEST, 1, a, b)
     if meeting.note:
-        # One of them could not play.
+        # The match was forfeited.
         return PlanReading((meeting,), record.table((meeting,)), over=True, winner=meeting.winner)
     verdict = judge(record, sample_of_test(record, TEST), meeting.games)
     missing = 0 if verdict.over else meeting.missing

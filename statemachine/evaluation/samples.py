@@ -1,10 +1,10 @@
-"""Samples: which shares of the points one side took, and from which seats.
+"""Statistical samples of one side's scores and of the seats that it played from.
 
-A side that has k of N seats is expected to take k/N of the points from an equal one, also where games are drawn: a draw
-counts as the side's part of the seats. With two seats that is the usual half.
+Against an equally strong opponent, a side with k of N seats is expected to score k/N of the points. This also holds
+with draws, because a draw is scored as the side's fraction of the seats. With two seats, that is the usual half point.
 
-Where nobody says which seats a side has, its opponent plays itself first, and what one side takes then is what an equal
-one is expected to take.
+If the seat assignment is unknown, the opponent first plays against itself. One side's score in those games is then used
+as the expected score at equal strength.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from statemachine.types import Tally
 
 
 class Sample(Struct, frozen=True):
-    """Results of one side: of groups of games (an opening with all seat rotations), or of games one by one."""
+    """One side's results, per game group (one opening with all seat rotations) or per game."""
 
-    #: a share of the points, and how often it was taken; the first is 0 and the last 1
+    #: (score, frequency) pairs in ascending order. Scores are fractions of the points, from 0 to 1 inclusive.
     scores: tuple[tuple[float, int], ...] = ((0.0, 0), (1.0, 0))
-    #: a part of the seats, and in how many games the side had it
+    #: (fraction of the seats, number of games played with that fraction) pairs.
     seats: tuple[tuple[float, int], ...] = ((0.5, 1),)
-    #: the variance of what an equal side takes, where that was measured
+    #: Variance of the expected score at equal strength, if that score was measured.
     doubt: float = 0.0
 
     @property
@@ -35,35 +35,35 @@ class Sample(Struct, frozen=True):
 
     @property
     def mean(self) -> float:
-        """The mean share; half of the points while there is none."""
+        """The mean score, or 0.5 if the sample is empty."""
         return sum(share * count for share, count in self.scores) / self.count if self.count else 0.5
 
     def flipped(self) -> Sample:
-        """The same results from the other side."""
+        """Return the same results from the opponent's perspective."""
         scores = tuple((1 - share, count) for share, count in reversed(self.scores))
         return Sample(scores, tuple((1 - part, games) for part, games in self.seats), self.doubt)
 
     def against(self, equal: Sample) -> Sample:
-        """The same results where an equal side has these."""
+        """Return this sample calibrated against `equal`, the results of an equally strong side."""
         mean = equal.mean
         variance = sum(count * (share - mean) ** 2 for share, count in equal.scores) / max(equal.count, 1)
         return Sample(self.scores, ((mean, 1),), variance / max(equal.count, 1))
 
     def expected(self, elo: float) -> float:
-        """The share of the points that a side takes from these seats when it is `elo` stronger."""
+        """Return the expected score from these seats for a side that is `elo` points stronger."""
         return sum(expected_score(elo, part) * n for part, n in self.seats) / sum(n for _, n in self.seats)
 
 
 def sample_of(tally: Sequence[Tally], histogram: Sequence[int]) -> Sample:
-    """The groups of some games where all of them are in groups, else the games one by one."""
+    """Build a sample of game groups if the histogram covers all games, or of individual games otherwise."""
     if not tally:
         return Sample()
-    top = len(histogram) - 1
-    if sum(histogram) * top == 2 * games_of(tally):
-        # In each group both sides have one seat as often as all the others.
-        one = 1 / (tally[0].seats_a + tally[0].seats_b)
-        groups = tuple((half_points / top, count) for half_points, count in enumerate(histogram))
-        return Sample(groups, ((one, 1), (1 - one, 1)))
+    max_half_points = len(histogram) - 1
+    if sum(histogram) * max_half_points == 2 * games_of(tally):
+        # Within a group, each side plays the single seat as often as it plays all the remaining seats.
+        seat_fraction = 1 / (tally[0].seats_a + tally[0].seats_b)
+        groups = tuple((half_points / max_half_points, count) for half_points, count in enumerate(histogram))
+        return Sample(groups, ((seat_fraction, 1), (1 - seat_fraction, 1)))
     seats = Counter[float]()
     scores = Counter({0.0: 0, 1.0: 0})
     for t in tally:

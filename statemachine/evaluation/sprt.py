@@ -1,15 +1,17 @@
-"""SPRT: the sequential probability ratio test that decides a gauntlet.
+"""The sequential probability ratio test (SPRT) that decides a gauntlet.
 
-Groups (an opening with all seat rotations) are the unit where there are any, since games of one opening depend on each
-other; for two players their histogram is the pentanomial one. The log-likelihood ratio of "elo1 stronger" against
-"elo0 stronger" is the generalised one in its normal approximation:
+Games with the same opening are correlated, so the sampling unit is the game group (one opening with all seat rotations)
+where groups exist. For two players, the group histogram is the pentanomial distribution. The generalized log-likelihood
+ratio of "stronger by elo1" against "stronger by elo0" is computed with the normal approximation:
 
     LLR = (s1 - s0) (2 m - s0 - s1) / (2 (v / N + d))
 
-with N groups or games, mean m and variance v of their scores and s0, s1 the expected scores, whose variance is d where
-they were measured; bounds by Wald,
-log(beta / (1 - alpha)) and log((1 - beta) / alpha). Reference: M. Van den Bergh, "A practical introduction to the
-GSPRT" (2018).
+N is the number of groups or games, and m and v are the mean and variance of their scores. s0 and s1 are the expected
+scores, and d is their variance if they were measured.
+
+The stopping bounds are Wald's: log(beta / (1 - alpha)) and log((1 - beta) / alpha).
+
+Reference: M. Van den Bergh, "A practical introduction to the GSPRT" (2018).
 """
 
 from __future__ import annotations
@@ -24,14 +26,14 @@ from statemachine.schema.gauntlets import Gauntlet, GauntletStatus
 from statemachine.tallies import games_of
 from statemachine.types import Evidence
 
-#: weight given to every bin, so that a run of equal groups has a variance
+#: Prior weight added to every bin, so that identical results still have a nonzero variance.
 PRIOR = 1e-3
-#: variance below which a mean is not trusted to be that certain (one half point in a hundred groups)
+#: Lower limit for the variance, to avoid overconfidence in the mean (one half point in 100 groups).
 MIN_VARIANCE = 1e-3
 
 
 class SprtReading(Struct, frozen=True):
-    """Where a test stands: `verdict` is empty while it goes on."""
+    """The current state of an SPRT. `verdict` is empty while the test is undecided."""
 
     verdict: str
     games: int
@@ -54,7 +56,7 @@ class SprtReading(Struct, frozen=True):
 
 
 def llr(sample: Sample, elo0: float, elo1: float) -> float:
-    """Log-likelihood ratio of the results of one side."""
+    """Return the log-likelihood ratio of one side's results."""
     if not sample.count:
         return 0.0
     weights = [(share, count + PRIOR) for share, count in sample.scores]
@@ -66,15 +68,15 @@ def llr(sample: Sample, elo0: float, elo1: float) -> float:
 
 
 def bounds(spec: StartGauntlet) -> tuple[float, float]:
-    """Wald's bounds for the gauntlet's error rates."""
+    """Return Wald's lower and upper bounds for the gauntlet's error rates."""
     alpha, beta = spec.alpha_milli / 1000, spec.beta_milli / 1000
     return math.log(beta / (1 - alpha)), math.log((1 - beta) / alpha)
 
 
 def evaluate(gauntlet: Gauntlet, equal: Sample | None = None) -> SprtReading:
-    """Where a gauntlet's test stands; below the games floor it is always open.
+    """Return the current state of a gauntlet's SPRT. There is no verdict before `floor_games` games.
 
-    `equal` is what the opponent took from itself, where the seats are not known.
+    If the seat assignment is unknown, `equal` holds the opponent's results against itself.
     """
     spec = gauntlet.spec
     games = games_of(gauntlet.tally)

@@ -1,7 +1,7 @@
-"""Validations: the matches against a baseline that a new model plays before its test.
+"""Validations: baseline checks that a new model plays before its gating match.
 
-A match that fails says nothing about the model alone: the program may fail for every model. So it stays a candidate,
-and plays again, until others have shown who is at fault.
+A failed validation job does not prove that the model is faulty, because the program may fail for every model. The model
+therefore remains a candidate and is validated again until the results of other models identify the cause.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from statemachine.state import State
 
 
 def validations(state: State, config: str, digest: str) -> tuple[list[Work], str]:
-    """The validations of a model, first to last, and the name of the next one."""
-    stem = name = f"validation-{config}-{digest[:16]}"
-    found: list[Work] = []
-    while (row := state.work.get(name)) is not None:
-        found.append(row)
-        name = f"{stem}-{len(found)}"
-    # The first rows are removed first, and then their names are used again.
-    return sorted(found, key=lambda row: row.seq), name
+    """Return a model's validation work items, oldest first, and the ID for the next validation."""
+    prefix = name = f"validation-{config}-{digest[:16]}"
+    items: list[Work] = []
+    while (item := state.work.get(name)) is not None:
+        items.append(item)
+        name = f"{prefix}-{len(items)}"
+    # Sort by creation order, because the oldest items are deleted first and their IDs are then reused.
+    return sorted(items, key=lambda item: item.seq), name
 
 
 class Untested(NamedTuple):
-    """A candidate that has no verdict because what tests it failed, and since when."""
+    """A candidate model that has no verdict because its evaluation failed, with the time and reason of the failure."""
 
     at_ms: int
     digest: str
@@ -36,31 +36,34 @@ class Untested(NamedTuple):
 
 
 def untested(state: State, config: str, most: int) -> Iterator[Untested]:
-    """Of the newest models of a config up to one with a verdict, those whose tests failed, newest first."""
+    """Yield a config's candidate models whose evaluation failed, newest first.
+
+    The search examines at most `limit` models and stops at the first model that has a verdict.
+    """
     for _, digest in islice(reversed(state.index.models.get(config, ())), most):
-        row = state.models[digest]
-        if was_first(row):
+        model = state.models[digest]
+        if was_first(model):
             continue
-        if row.status is not ModelStatus.CANDIDATE:
+        if model.status is not ModelStatus.CANDIDATE:
             break
-        if (failed := failed_tests_of(row)) is not None:
-            yield Untested(failed.at_ms, digest, failed.reason)
-        elif (match := failed_validation(state, config, digest)) is not None and not _plays(state, digest):
-            yield Untested(match.finished_at_ms, digest, f"{match.work}: {match.reason}")
+        if (failure := failed_tests_of(model)) is not None:
+            yield Untested(failure.at_ms, digest, failure.reason)
+        elif (validation := failed_validation(state, config, digest)) is not None and not _plays(state, digest):
+            yield Untested(validation.finished_at_ms, digest, f"{validation.work}: {validation.reason}")
 
 
 def _plays(state: State, digest: str) -> bool:
-    """Whether a model has games in a test: its program may not know the baseline alone."""
+    """Return whether a model has played gauntlet games, in which case its program may lack only the baseline."""
     return any(state.gauntlets[name].tally for name in state.index.tests.get(digest, ()))
 
 
 def failed_validation(state: State, config: str, digest: str) -> Work | None:
-    """The last validation of a candidate when it failed; a repetition may be under way."""
+    """Return a candidate model's last finished validation if it failed. A retry may already be in progress."""
     if state.models[digest].status is not ModelStatus.CANDIDATE:
         return None
-    played = [row for row in validations(state, config, digest)[0] if row.finished_at_ms]
-    return played[-1] if played and played[-1].status is WorkStatus.FAILED else None
+    finished = [item for item in validations(state, config, digest)[0] if item.finished_at_ms]
+    return finished[-1] if finished and finished[-1].status is WorkStatus.FAILED else None
 
 
-#: how its evaluations begin
+#: ID prefix of calibration evaluations, in which the opponent plays against itself.
 CALIBRATION_PREFIX = "equal-"
