@@ -1,10 +1,10 @@
-"""Branches: other ways of learning beside a config, and how the better one takes its place.
+"""Experiment branches: training runs that fork a game config and can later replace its settings and champion.
 
-    running -> completed | cancelled | failed -> taken over (and back)
+    running -> completed | cancelled | failed -> taken over (reversible)
 
-A branch is a config of its own: its items, models, tests, games and totals have its name. Its settings are those of its
-parent with some changes (`settings.branches`). It begins with the champion and the games of its parent, and its matches
-are those of the parent's game, so that all models are rated together.
+A branch is a separate config: its work items, models, gauntlets, games and totals are stored under its name. It uses
+its parent's settings with some overrides (see `settings.branches`), and starts with its parent's champion and games.
+Its matches are recorded under the parent config, so that all models are rated together.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from statemachine.types import Evidence
 from statemachine.work import project_versions
 from statemachine.work import queue as work_queue
 
-#: how a branch ends by itself or by a person
+#: Statuses with which a branch can finish, automatically or at an operator's request.
 ENDS = frozenset({BranchStatus.COMPLETED, BranchStatus.CANCELLED, BranchStatus.FAILED})
 #: From this feature level on, take-overs check that their files still exist and can be undone in sequence.
 CHECKED_LEVEL = 4
@@ -50,15 +50,15 @@ NESTING_LEVEL = 4
 
 
 def start(txn: Txn, cmd: StartBranches) -> dict[str, object]:
-    """Start branches, all or none; the same command again changes nothing."""
+    """Start all the given branches atomically. Repeating the same command has no effect."""
     names = [spec.branch for spec in cmd.branches]
-    old = [row for name in names if (row := txn.branches.get(name)) is not None]
-    if old:
-        if [row.spec for row in old] == list(cmd.branches):
+    existing = [branch for name in names if (branch := txn.branches.get(name)) is not None]
+    if existing:
+        if [branch.spec for branch in existing] == list(cmd.branches):
             return {"branches": names, "repeat": True}
-        raise Refused(Code.CONFLICT, f"branch {old[0].branch!r} exists; choose another name")
+        raise Refused(Code.CONFLICT, f"branch {existing[0].branch!r} already exists; choose another name")
     if len(set(names)) < len(names):
-        raise Refused(Code.INVALID, "two of these branches have one name")
+        raise Refused(Code.INVALID, "branch names must be unique, but two of the requested branches have the same name")
     for spec in cmd.branches:
         _start(txn, spec)
     return {"branches": names}
@@ -71,32 +71,35 @@ def _start(txn: Txn, spec: BranchSpec) -> None:
         raise Refused(Code.INVALID, f"branch {key!r}: {problem}")
     champion = "" if spec.anew else txn.state.index.champions.get(parent, "")
     if not champion and not spec.anew:
-        raise Refused(Code.CONFLICT, f"{parent} has no champion to go on from yet; start its branches anew, or later")
+        raise Refused(
+            Code.CONFLICT,
+            f"{parent} has no champion to start from yet; start its branches from scratch, or try again later",
+        )
     totals = usage.totals_of(txn, parent)
     spent = totals.spent or Spent()
-    unused = totals.games_behind if spec.anew else totals.new_games
-    begin = Totals(key, games_at_training=-unused, spent=spent, games_before=totals.games_behind)
+    untrained_games = totals.games_behind if spec.anew else totals.new_games
+    initial_totals = Totals(key, games_at_training=-untrained_games, spent=spent, games_before=totals.games_behind)
     if not spec.anew:
-        begin = replace(begin, generations=totals.generations)
-    txn.totals.put(key, begin)
+        initial_totals = replace(initial_totals, generations=totals.generations)
+    txn.totals.put(key, initial_totals)
     txn.branches.put(key, Branch(spec, BranchStatus.RUNNING, txn.next_seq(), txn.now_ms, spent, champion))
     txn.emit("BranchStarted", key, config=parent, changes=", ".join(spec.changes), version=spec.version)
 
 
 def _problems(txn: Txn, spec: BranchSpec) -> Iterator[str]:
-    """What is wrong with the name or the version of a branch."""
+    """Yield an error message for each problem with a branch's name or code version."""
     if not spec.branch.startswith(f"{spec.parent}."):
         yield f"its name must begin with {spec.parent}."
     if txn.settings.get(f"config/{spec.branch}") is not None or spec.branch in txn.totals.rows:
-        yield "a config has that name; choose another one"
+        yield "a config with that name already exists; choose another name"
     if f"{spec.parent}.{spec.group}" in txn.populations.rows:
-        yield f"{spec.group!r} is a population; choose another name"
+        yield f"{spec.group!r} is already the name of a population; choose another name"
     if spec.version and not project_versions.is_listed(txn.state, spec.version):
-        yield f"no project lists version {spec.version[:12]}"
+        yield f"code version {spec.version[:12]} is not listed by any project"
 
 
 def _changed(txn: Txn, spec: BranchSpec) -> str:
-    """The text of the parent's config with the changes of a branch; a refusal where they do not fit."""
+    """Return the parent's config text with the branch's overrides applied. Raise Refused if they are invalid."""
     config = txn.settings.require(f"config/{spec.parent}").value
     try:
         branch_settings.settings_of(spec.parent, config, spec.changes)
@@ -109,83 +112,87 @@ def _changed(txn: Txn, spec: BranchSpec) -> str:
 
 
 def end(txn: Txn, cmd: EndBranch) -> str:
-    """End a branch and what it has open."""
-    row = txn.branches.require(cmd.branch)
+    """Finish a branch and cancel its unfinished work."""
+    branch = txn.branches.require(cmd.branch)
     if cmd.status not in ENDS:
-        raise Refused(Code.INVALID, f"a branch ends as {', '.join(sorted(ENDS))}, not as {cmd.status!r}")
-    if row.status is not BranchStatus.RUNNING:
-        return row.status
+        raise Refused(
+            Code.INVALID, f"invalid final branch status {cmd.status!r}; expected one of {', '.join(sorted(ENDS))}"
+        )
+    if branch.status is not BranchStatus.RUNNING:
+        return branch.status
     status = BranchStatus(cmd.status)
-    _close(txn, row, cmd.reason)
-    txn.branches.change(row.branch, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
-    txn.emit("BranchEnded", row.branch, config=row.spec.parent, status=status, reason=cmd.reason)
+    _close(txn, branch, cmd.reason)
+    txn.branches.change(branch.branch, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason)
+    txn.emit("BranchEnded", branch.branch, config=branch.spec.parent, status=status, reason=cmd.reason)
     return status
 
 
-def _close(txn: Txn, row: Branch, reason: str) -> None:
-    """Cancel the open items of a branch and end its tests."""
-    index, key = txn.state.index, row.branch
+def _close(txn: Txn, branch: Branch, reason: str) -> None:
+    """Cancel a branch's unfinished work items and mark its running gauntlets as superseded."""
+    index, key = txn.state.index, branch.branch
     pending = (name for configs in index.classes.values() if key in configs for _, _, name in configs[key].queue)
     jobs = (txn.jobs.require(name) for names in index.live_jobs.values() for name in names)
-    # The indexes of all replicas have the same in them, and not in the same order.
+    # Sort for determinism: the indexes have the same entries on every replica, but not in the same order.
     for name in sorted({*pending, *(job.work for job in jobs if job.config == key)}):
         work_queue.cancel(txn, CancelWork(work=name, reason=f"branch {key} is over: {reason}"[:256]))
-    tests = [txn.gauntlets.require(name) for name in index.open_tests.get(key, ())]
+    open_gauntlets = [txn.gauntlets.require(name) for name in index.open_tests.get(key, ())]
     evidence = Evidence(kind="gauntlet", note="its branch is over")
-    for name in [test.spec.gauntlet for test in tests if test.status is GauntletStatus.RUNNING]:
+    for name in [gauntlet.spec.gauntlet for gauntlet in open_gauntlets if gauntlet.status is GauntletStatus.RUNNING]:
         gauntlets.conclude(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
 
 
 def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
-    """Give the parent the settings, the version, the champion and the games of a branch."""
-    row = txn.branches.require(cmd.branch)
-    key, parent = row.branch, row.spec.parent
-    if row.status is BranchStatus.TAKEN_OVER:
+    """Apply a branch's settings, code version, champion and games to its parent config."""
+    branch = txn.branches.require(cmd.branch)
+    key, parent = branch.branch, branch.spec.parent
+    if branch.status is BranchStatus.TAKEN_OVER:
         return {"branch": key, "repeat": True}
-    version = row.spec.version
+    version = branch.spec.version
     if txn.cluster.feature_level >= CHECKED_LEVEL and version and not project_versions.is_listed(txn.state, version):
         raise Refused(
             Code.CONFLICT,
             f"cannot take over branch {key}: its code version {version[:12]} is no longer listed; upload the same "
             "files again with `ringrift-node workload update`",
         )
-    champion, before = (txn.state.index.champions.get(one, "") for one in (key, parent))
-    if row.status is BranchStatus.RUNNING:
-        _close(txn, row, f"{parent} goes on with it")
-    replaced = dict(_take_settings(txn, row, cmd.by))
+    champion, previous_champion = (txn.state.index.champions.get(config, "") for config in (key, parent))
+    if branch.status is BranchStatus.RUNNING:
+        _close(txn, branch, f"{parent} goes on with it")
+    replaced = dict(_take_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
-        _move_champion(txn, champion, before, parent, f"taken over from branch {key}: {cmd.reason}")
+        _move_champion(txn, champion, previous_champion, parent, f"taken over from branch {key}: {cmd.reason}")
     else:
-        champion, model = before, None
-    taken = TakenOver(txn.now_ms, before, champion, replaced, row.status, model)
+        champion, model = previous_champion, None
+    takeover = TakenOver(txn.now_ms, previous_champion, champion, replaced, branch.status, model)
     txn.branches.change(
         key,
         status=BranchStatus.TAKEN_OVER,
-        finished_at_ms=row.finished_at_ms or txn.now_ms,
+        finished_at_ms=branch.finished_at_ms or txn.now_ms,
         reason=cmd.reason,
         model=champion,
-        taken_over=taken,
+        taken_over=takeover,
     )
-    txn.emit("BranchTakenOver", key, config=parent, reason=cmd.reason, champion=champion, previous=before)
-    return {"branch": key, "champion": champion, "previous": before, "settings": sorted(replaced)}
+    txn.emit("BranchTakenOver", key, config=parent, reason=cmd.reason, champion=champion, previous=previous_champion)
+    return {"branch": key, "champion": champion, "previous": previous_champion, "settings": sorted(replaced)}
 
 
-def _take_settings(txn: Txn, row: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
-    """Change the settings of the parent and its project; of each that changes, its text before and version since."""
-    spec = row.spec
-    wanted = {f"config/{spec.parent}": _changed(txn, spec)} if spec.changes else {}
-    known = txn.state.projects().items()
-    wanted |= {f"project/{p}": settings_codec.encode(v.choose(spec.version)) for p, v in known if v.find(spec.version)}
-    for name, text in wanted.items():
-        old = txn.settings.require(name)
-        version = cluster_control.change_setting(txn, ChangeSetting(name, text, old.version, by))["version"]
-        if version != old.version:
-            yield name, (old.value, version)
+def _take_settings(txn: Txn, branch: Branch, by: str) -> Iterator[tuple[str, tuple[str, int]]]:
+    """Update the settings of the parent and its project. Yield each changed name with its old text and new version."""
+    spec = branch.spec
+    new_texts = {f"config/{spec.parent}": _changed(txn, spec)} if spec.changes else {}
+    projects = txn.state.projects().items()
+    new_texts |= {
+        f"project/{p}": settings_codec.encode(v.choose(spec.version)) for p, v in projects if v.find(spec.version)
+    }
+    for name, text in new_texts.items():
+        setting = txn.settings.require(name)
+        version = cluster_control.change_setting(txn, ChangeSetting(name, text, setting.version, by))["version"]
+        if version != setting.version:
+            yield name, (setting.value, version)
 
 
-def _move_champion(txn: Txn, digest: str, before: str, parent: str, note: str) -> None:
-    """Make the champion of a branch the newest model and the champion of its parent."""
+def _move_champion(txn: Txn, digest: str, previous_champion: str, parent: str, note: str) -> None:
+    """Make a branch's champion the newest model and the champion of the parent config."""
     totals, evidence = (
         usage.totals_of(txn, parent),
         txn.models.require(digest).evidence or Evidence(kind="operator"),
@@ -193,78 +200,83 @@ def _move_champion(txn: Txn, digest: str, before: str, parent: str, note: str) -
     generation = totals.generations + 1
     txn.totals.put(parent, replace(totals, generations=generation))
     txn.models.change(digest, config=parent, generation=generation, seq=txn.next_seq(), status=ModelStatus.CANDIDATE)
-    # The test that promoted it in its branch still stands in the evidence: its games flatter it in the ratings.
-    model_registry.promote(txn, PromoteModel(parent, digest, before, replace(evidence, kind="operator", note=note)))
+    # Keep the promoting gauntlet in the evidence, so that the ratings can correct for the bias of its games.
+    model_registry.promote(
+        txn, PromoteModel(parent, digest, previous_champion, replace(evidence, kind="operator", note=note))
+    )
 
 
 def take_back(txn: Txn, cmd: TakeBackBranch) -> dict[str, object]:
-    """Give the parent back what it had before it took over a branch."""
-    row = txn.branches.require(cmd.branch)
-    taken, parent = row.taken_over, row.spec.parent
-    if taken is None:
-        raise Refused(Code.ILLEGAL_TRANSITION, f"{parent} did not take over branch {row.branch!r}")
+    """Undo a take-over by restoring the parent config's previous settings and champion."""
+    branch = txn.branches.require(cmd.branch)
+    takeover, parent = branch.taken_over, branch.spec.parent
+    if takeover is None:
+        raise Refused(Code.ILLEGAL_TRANSITION, f"{parent} has not taken over branch {branch.branch!r}")
     checked = txn.cluster.feature_level >= CHECKED_LEVEL
-    for name, (text, version) in taken.settings.items():
+    for name, (text, version) in takeover.settings.items():
         if txn.settings.require(name).version != version:
-            raise Refused(Code.CONFLICT, f"{name} was changed since it was taken from {row.branch}; change it by hand")
-        restored = cluster_control.change_setting(txn, ChangeSetting(name, text, version, cmd.by))["version"]
+            raise Refused(
+                Code.CONFLICT,
+                f"{name} has changed since branch {branch.branch} was taken over; restore the setting manually",
+            )
+        restored_version = cluster_control.change_setting(txn, ChangeSetting(name, text, version, cmd.by))["version"]
         if checked:
-            _renumber_earlier_take_over(txn, name, version - 1, restored)
+            _renumber_earlier_take_over(txn, name, version - 1, restored_version)
     previous = txn.state.index.champions.get(parent, "")
-    back = "" != taken.before != taken.champion == previous
-    before = _predecessor(txn, parent, taken.before) if back and checked else taken.before
-    if back := back and bool(before):
-        model_registry.rollback(txn, RollbackModel(parent, before, taken.champion, cmd.reason))
-    deleted = checked and taken.champion != "" and taken.champion not in txn.artifacts.rows
-    if taken.model is not None and (back or previous != taken.champion) and not deleted:
-        # The branch has its champion again, as it was.
-        txn.models.put(taken.champion, replace(taken.model, kept=txn.models.require(taken.champion).kept))
-    txn.branches.change(row.branch, status=taken.status, taken_over=None, reason=cmd.reason)
-    if taken.status is BranchStatus.RUNNING and deleted:
-        reason = f"the branch cannot resume because its champion {taken.champion[:12]} has been deleted"
-        txn.branches.change(row.branch, status=BranchStatus.CANCELLED, reason=reason)
-        txn.emit("BranchEnded", row.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
-    elif taken.status is BranchStatus.RUNNING:
-        _run_again(txn, row.branch)
-    txn.emit("BranchTakenBack", row.branch, config=parent, reason=cmd.reason)
-    champion = before if back else previous
-    return {"branch": row.branch, "champion": champion, "previous": previous, "settings": sorted(taken.settings)}
+    roll_back = "" != takeover.before != takeover.champion == previous
+    champion_to_restore = _predecessor(txn, parent, takeover.before) if roll_back and checked else takeover.before
+    if roll_back := roll_back and bool(champion_to_restore):
+        model_registry.rollback(txn, RollbackModel(parent, champion_to_restore, takeover.champion, cmd.reason))
+    champion_deleted = checked and takeover.champion != "" and takeover.champion not in txn.artifacts.rows
+    if takeover.model is not None and (roll_back or previous != takeover.champion) and not champion_deleted:
+        # Return the champion to the branch, in its state before the take-over.
+        txn.models.put(takeover.champion, replace(takeover.model, kept=txn.models.require(takeover.champion).kept))
+    txn.branches.change(branch.branch, status=takeover.status, taken_over=None, reason=cmd.reason)
+    if takeover.status is BranchStatus.RUNNING and champion_deleted:
+        reason = f"the branch cannot resume because its champion {takeover.champion[:12]} has been deleted"
+        txn.branches.change(branch.branch, status=BranchStatus.CANCELLED, reason=reason)
+        txn.emit("BranchEnded", branch.branch, config=parent, status=BranchStatus.CANCELLED, reason=reason)
+    elif takeover.status is BranchStatus.RUNNING:
+        _run_again(txn, branch.branch)
+    txn.emit("BranchTakenBack", branch.branch, config=parent, reason=cmd.reason)
+    champion = champion_to_restore if roll_back else previous
+    return {"branch": branch.branch, "champion": champion, "previous": previous, "settings": sorted(takeover.settings)}
 
 
 def _renumber_earlier_take_over(txn: Txn, setting: str, old_version: int, new_version: int) -> None:
-    """Keep an earlier take-over reversible: the setting has its text again, but under a new version number."""
-    for key, row in sorted(txn.branches.rows.items()):
-        taken = row.taken_over
-        if taken is not None and setting in taken.settings and taken.settings[setting][1] == old_version:
-            settings = {**taken.settings, setting: (taken.settings[setting][0], new_version)}
-            txn.branches.change(key, taken_over=replace(taken, settings=settings))
+    """Keep an earlier take-over reversible after its setting text was restored under a new version number."""
+    for key, branch in sorted(txn.branches.rows.items()):
+        takeover = branch.taken_over
+        if takeover is not None and setting in takeover.settings and takeover.settings[setting][1] == old_version:
+            settings = {**takeover.settings, setting: (takeover.settings[setting][0], new_version)}
+            txn.branches.change(key, taken_over=replace(takeover, settings=settings))
 
 
 def _predecessor(txn: Txn, parent: str, replaced: str) -> str:
-    """Return the champion to restore: the replaced one, unless that has since gone back to its own branch."""
+    """Return the champion to restore: the replaced champion, unless it has since been returned to its own branch."""
     if txn.models.require(replaced).config == parent:
         return replaced
     return next(iter(queries.champions(txn.state, parent)[1:]), "")
 
 
 def _run_again(txn: Txn, branch: str) -> None:
-    """Have a branch run from now on, so that what failed before does not count."""
+    """Mark a branch as running and reset its start time, so that earlier failures do not count."""
     txn.branches.change(branch, status=BranchStatus.RUNNING, reason="", started_at_ms=txn.now_ms, finished_at_ms=0)
 
 
 def restart(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> None:
-    """Have a branch go on from the champion of another one of its group, with other changes."""
-    row, other = txn.branches.require(branch), txn.branches.require(like)
-    group = row.spec.parent, row.spec.group
-    for one in (row, other):
-        # One that failed runs again.
-        there = one.status is BranchStatus.RUNNING or (one is row and one.status is BranchStatus.FAILED)
-        if not there or (one.spec.parent, one.spec.group) != group:
-            raise Refused(Code.CONFLICT, f"branch {one.branch!r} does not run beside {branch!r}")
-    spec = replace(row.spec, changes=dict(changes))
+    """Restart a branch with new overrides, from the champion of the branch `like` in the same group."""
+    target, source = txn.branches.require(branch), txn.branches.require(like)
+    group = target.spec.parent, target.spec.group
+    for member in (target, source):
+        # The branch being restarted may have failed; the source branch must be running.
+        is_active = member.status is BranchStatus.RUNNING or (member is target and member.status is BranchStatus.FAILED)
+        if not is_active or (member.spec.parent, member.spec.group) != group:
+            raise Refused(Code.CONFLICT, f"branch {member.branch!r} is not running in the same group as {branch!r}")
+    spec = replace(target.spec, changes=dict(changes))
     _changed(txn, spec)
     index, reason = txn.state.index, f"its branch goes on from {like}"
-    _close(txn, row, reason)
+    _close(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))
     model_registry.demote(txn, branch, index.champions.get(branch, ""))

@@ -1,7 +1,7 @@
-"""Weights of a heuristic, and how they come into use.
+"""Selects the heuristic weights that self-play uses.
 
-A file of kind `heuristic` has weights for one config. It plays under the name "SHA256@heuristic", and once against the
-present weights, in a plan that is named after it. The newest file that won is what selfplay plays with.
+An artifact of kind `heuristic` holds weights for one config. It plays as "SHA256@heuristic" in one A/B test against the
+current weights, and the test is named after the artifact. Self-play uses the newest weights that won their test.
 """
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ from statemachine.schema.artifacts import HEURISTIC
 from statemachine.state import State
 from statemachine.work import availability
 
-#: the feature level from which such a file is a player
+#: From this feature level on, an artifact with heuristic weights can be used as a player.
 LEVEL = 3
 
 
 def player(digest: str) -> str:
-    """The name under which weights play; that of the baseline when there are none."""
+    """Return the participant name for these weights, or the name of the heuristic baseline if `digest` is empty."""
     return f"{digest}@{HEURISTIC}" if digest else HEURISTIC
 
 
 def plan_of(digest: str) -> str:
-    """The name of the test in which weights meet those before them."""
+    """Return the name of the A/B test between these weights and their predecessor."""
     return f"{HEURISTIC}-{digest[:16]}"
 
 
 def weights(state: State, config: str) -> str:
-    """The weights that the heuristic of a config plays with in selfplay; empty for its own."""
+    """Return the digest of the heuristic weights for a config's self-play, or "" for the built-in weights."""
     for _, digest in reversed(state.index.artifacts.get((HEURISTIC, config), ())):
         test = state.plans.get(plan_of(digest))
         if test is not None and test.winner == player(digest) and not availability.unserved(state, digest):

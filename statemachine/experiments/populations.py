@@ -1,7 +1,7 @@
-"""Populations: branches that learn from each other's games, and go on from the strongest of them.
+"""Population-based training: branches that share their games, where the weakest restarts from the strongest.
 
-Who goes on from whom, and with which settings, is decided by the leader. Each round is kept once, in one step with what
-it changes, so a new leader goes on where the last one was.
+The leader decides which branch restarts from which, and with what settings. Each round is recorded once, atomically
+with its effects, so training continues correctly after a failover.
 """
 
 from __future__ import annotations
@@ -15,21 +15,24 @@ from statemachine.state import Txn
 
 
 def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
-    """Start all members of a population; the same command again changes nothing."""
+    """Start all members of a population. Repeating the same command has no effect."""
     name, parent, group = cmd.population, cmd.parent, cmd.group
     members = [spec.branch for spec in cmd.members]
-    old = txn.populations.get(name)
-    if old is not None:
-        if old.spec == cmd:
+    existing = txn.populations.get(name)
+    if existing is not None:
+        if existing.spec == cmd:
             return {"population": name, "members": members, "repeat": True}
-        raise Refused(Code.CONFLICT, f"population {name!r} exists; choose another name")
-    if any(row.spec.group == group for row in txn.state.index.branches.get(parent, {}).values()):
-        raise Refused(Code.CONFLICT, f"branches of {parent} are called {group!r}; choose another name")
+        raise Refused(Code.CONFLICT, f"population {name!r} already exists; choose another name")
+    if any(branch.spec.group == group for branch in txn.state.index.branches.get(parent, {}).values()):
+        raise Refused(Code.CONFLICT, f"{parent} already has a branch group named {group!r}; choose another name")
     for spec in cmd.members:
         if (spec.parent, spec.group) != (parent, group):
-            raise Refused(Code.INVALID, f"branch {spec.branch!r} is of another config or group than the others")
+            raise Refused(Code.INVALID, f"branch {spec.branch!r} must have the same config and group as its population")
         if spec.machine_ms or not cmd.vary.keys() <= spec.changes.keys():
-            raise Refused(Code.INVALID, f"branch {spec.branch!r} has machine time of its own, or lacks what varies")
+            raise Refused(
+                Code.INVALID,
+                f"branch {spec.branch!r} must set every varied parameter and must not have its own machine time budget",
+            )
     branches.start(txn, StartBranches(cmd.members))
     txn.populations.put(name, Population(cmd))
     txn.emit("PopulationStarted", name, config=parent, members=str(len(members)), vary=", ".join(cmd.vary))
@@ -37,13 +40,19 @@ def start(txn: Txn, cmd: StartPopulation) -> dict[str, object]:
 
 
 def end_round(txn: Txn, cmd: EndRound) -> bool:
-    """Keep a round and do what follows from it; false when it is known."""
-    row, said = txn.populations.require(cmd.population), cmd.round
-    if row.rounds and said.number <= row.rounds[-1].number:
+    """Record a round and restart its weakest branch, if it names one. Return False if it is already recorded."""
+    population, new_round = txn.populations.require(cmd.population), cmd.round
+    if population.rounds and new_round.number <= population.rounds[-1].number:
         return False
-    if said.weakest:
-        branches.restart(txn, said.weakest, said.strongest, said.changes)
-    txn.populations.change(cmd.population, rounds=(*row.rounds, said))
-    who = {"weakest": said.weakest, "strongest": said.strongest}
-    txn.emit("PopulationRoundEnded", cmd.population, config=row.spec.parent, round=str(said.number), **who)
+    if new_round.weakest:
+        branches.restart(txn, new_round.weakest, new_round.strongest, new_round.changes)
+    txn.populations.change(cmd.population, rounds=(*population.rounds, new_round))
+    branch_names = {"weakest": new_round.weakest, "strongest": new_round.strongest}
+    txn.emit(
+        "PopulationRoundEnded",
+        cmd.population,
+        config=population.spec.parent,
+        round=str(new_round.number),
+        **branch_names,
+    )
     return True
