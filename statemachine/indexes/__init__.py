@@ -1,9 +1,9 @@
-"""Indexes derived from the rows: queues, counters, live jobs and the deadline queue.
+"""Indexes derived from the cluster state: queues, counters, live jobs and the deadline queue.
 
-They are not replicated. Each is a function of the present rows alone, not of the order in which they were written, so
-it is the same on a replica that loaded a snapshot and on one that replayed the log. Only the deadline queue may differ:
-a row may be in it earlier than it is due, or after it was deleted. Rows are handled at the same time and in the same
-order either way (see `deadlines` and `Machine`).
+Indexes are not replicated. Each depends only on the current rows and not on the order of the writes, so it is the same
+on a replica that loaded a snapshot and on one that replayed the log. Only the deadline queue may differ: it may list a
+row before the row is due, or after the row was deleted. Due rows are still handled at the same time and in the same
+order on every replica (see `deadlines` and `Machine`).
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from statemachine.schema.tokens import Token
 
 
 class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchIndexes):
-    """All indexes. `updaters` keeps them up to date with every committed row."""
+    """All indexes. The functions in `updaters` update them for every committed row."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: the machine time of each config, by the keys of its rows
+        #: Machine-time usage, by config and then by row key.
         self.usage: dict[str, dict[str, Usage]] = {}
-        #: the speeds of the jobs of each config, by the keys of their rows
+        #: Job throughput, by config and then by row key.
         self.speeds: dict[str, dict[str, Speed]] = {}
-        #: tokens by the sha256 of their secret, those that are over included
+        #: Tokens by the SHA-256 of their secret, including expired and revoked tokens.
         self.tokens: dict[str, Token] = {}
-        #: what brings the structures in step when a row of a table was written: (key, old, new); the answer says
-        #: whether the row may be due earlier than it was
+        #: The index update function for each table, called with (key, old row, new row) after a write. It returns
+        #: whether the row's deadline may have moved earlier.
         self.updaters: dict[str, Callable[[str, Any, Any], bool]] = {
             "peers": self._peer,
             "work": self._work,
@@ -51,7 +51,7 @@ class Indexes(PeerIndexes, WorkIndexes, ArtifactIndexes, ModelIndexes, MatchInde
         }
 
     def _token(self, key: str, old: Token | None, new: Token | None) -> bool:
-        # Other threads look here without a lock: the new row is in before the old one is out.
+        # Other threads read this dictionary without a lock, so add the new row before removing the old row.
         if new is not None:
             self.tokens[new.sha256] = new
         if old is not None and (new is None or new.sha256 != old.sha256):

@@ -1,4 +1,4 @@
-"""Indexes of branches: which config each began from."""
+"""Indexes that relate experiment branches to their parent configs."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from statemachine.schema.branches import Branch
 
 
 class BranchIndexes:
-    """The branches of each config."""
+    """The experiment branches of each config."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: by config, its branches, also those that are over
+        #: Branches by parent config, including finished branches.
         self.branches: dict[str, dict[str, Branch]] = {}
-        #: the config from which each branch began
+        #: The parent config of each branch.
         self._parents: dict[str, str] = {}
 
     def game_of(self, config: str) -> str:
-        """The config whose matches and machines one shares: its parent if it is a branch, else itself."""
+        """Return the parent of a branch, whose matches and machines it shares. Return any other config unchanged."""
         return self._parents.get(config, config)
 
     def _branch(self, key: str, old: Branch | None, new: Branch) -> bool:
-        """Branches are never deleted."""
+        """Index a new or changed branch. Branches are never deleted."""
         self._parents[key] = new.spec.parent
         self.branches.setdefault(new.spec.parent, {})[key] = new
         return False

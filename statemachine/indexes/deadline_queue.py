@@ -1,4 +1,4 @@
-"""The deadline queue: which rows the clock must check, the next one first."""
+"""The deadline queue, which orders rows by the time at which they must next be checked."""
 
 from __future__ import annotations
 
@@ -8,28 +8,28 @@ from statemachine.indexes.deadlines import DUE_TIMES
 
 
 class DeadlineQueue:
-    """Rows by the time of their next check."""
+    """A priority queue of rows, ordered by the time of their next check."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: the deadline queue, a heap of (due, table, key); entries that differ from `queued` are stale
+        #: A heap of (due time, table, key). Entries that do not match `queued` are stale.
         self.deadlines: list[tuple[int, str, str]] = []
-        #: by table and key: when the row is checked next, at the latest when it is due
+        #: The time of each row's next check, by table and key. It is never later than the row's deadline.
         self.queued: dict[str, dict[str, int]] = {name: {} for name in DUE_TIMES}
 
     def schedule(self, table: str, key: str, due_ms: int) -> None:
-        """Have a row checked at `due_ms` (0 is never), unless it is queued for an earlier time.
+        """Schedule a check of a row at `due_ms` (0 means never), unless an earlier check is already scheduled.
 
-        A check that comes too early queues the row again at its true time.
+        If a check finds that the row is not yet due, the row is rescheduled for its actual deadline.
         """
         queued = self.queued[table]
-        at = queued.get(key)
-        if due_ms and (at is None or due_ms < at):
+        scheduled_ms = queued.get(key)
+        if due_ms and (scheduled_ms is None or due_ms < scheduled_ms):
             queued[key] = due_ms
             heappush(self.deadlines, (due_ms, table, key))
 
     def take_due(self, now_ms: int) -> tuple[int, str, str] | None:
-        """Take the next row out of the queue that is to be checked by `now_ms`."""
+        """Remove and return the next entry that is due by `now_ms`, or None if there is none."""
         while self.deadlines and self.deadlines[0][0] <= now_ms:
             head = heappop(self.deadlines)
             due, table, key = head
@@ -39,6 +39,6 @@ class DeadlineQueue:
         return None
 
     def requeue(self) -> None:
-        """Make the queue anew from `queued`."""
+        """Rebuild the heap from `queued`."""
         self.deadlines = [(due, name, key) for name, dues in self.queued.items() for key, due in dues.items()]
         heapify(self.deadlines)

@@ -1,9 +1,11 @@
-"""Deadlines of rows: when the clock must check each one next.
+"""Computes the deadline at which each row must next be checked.
 
-What `DUE_TIMES` says depends on the row and the settings alone. Heartbeats of a peer also renew the leases of its jobs;
-`effective_due` adds that when the row is checked. The queue is lazy: a row whose deadline moves back keeps its earlier
-place, and is queued again when that check finds nothing due. So rows are handled in the order of their true deadlines,
-on a replica that loaded a snapshot as on one that replayed the log.
+The deadlines in `DUE_TIMES` depend only on the row and the settings. A node's heartbeats also renew the leases of its
+jobs, which `effective_due` takes into account when the row is checked.
+
+The deadline queue is lazy: a row whose deadline is postponed keeps its earlier position, and is rescheduled when that
+check finds that it is not yet due. Rows are therefore handled in the order of their actual deadlines, whether a replica
+loaded a snapshot or replayed the log.
 """
 
 from __future__ import annotations
@@ -20,13 +22,13 @@ from statemachine.settings import Retention, Timing
 
 T = TypeVar("T", Timing, Retention)
 
-#: looking a member up on its class costs a Python call
+#: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _PENDING, _RUNNING = WorkStatus.PENDING, Actual.RUNNING
 _ALIVE, _SUSPECT = PeerStatus.ALIVE, PeerStatus.SUSPECT
 
-#: the feature level from which a job that did not start in time is asked back before it is given away
+#: From this feature level on, a job that does not start in time is asked to stop before its work item is requeued.
 ASKED_BACK_LEVEL = 3
-#: what a span of `Timing` or `Retention` is a deadline of
+#: The table whose deadlines depend on each duration in `Timing` or `Retention`.
 SPANS: Mapping[str, str] = {
     "suspect_after_ms": "peers",
     "dead_after_ms": "peers",
@@ -38,7 +40,7 @@ SPANS: Mapping[str, str] = {
 
 
 def tables_due_earlier(before: T, after: T) -> list[str]:
-    """Tables whose rows may be due earlier after a change of settings."""
+    """Return the tables whose deadlines may have moved earlier after a settings change."""
     shorter = (table for span, table in SPANS.items() if getattr(after, span, 0) < getattr(before, span, 0))
     return sorted(set(shorter))
 
@@ -46,14 +48,14 @@ def tables_due_earlier(before: T, after: T) -> list[str]:
 def effective_due(
     table: str, row: Row, peers: Mapping[str, Peer], timing: Timing, retention: Retention, level: int
 ) -> int:
-    """When a row must be checked, where the heartbeats of a peer renew the leases of its agent's jobs."""
+    """Return a row's actual deadline, taking into account that a node's heartbeats renew the leases of its jobs."""
     if isinstance(row, Job):
         return _job_due(row, _renewed_at_ms(row, peers), timing, level)
     return DUE_TIMES[table](row, timing, retention)
 
 
 def lease_end_ms(job: Job, peers: Mapping[str, Peer]) -> int:
-    """When the job's lease is over, as the cluster counts it."""
+    """Return the time on the cluster clock at which a job's lease expires."""
     return _renewed_at_ms(job, peers) + job.lease_ms
 
 
@@ -62,40 +64,41 @@ def _renewed_at_ms(job: Job, peers: Mapping[str, Peer]) -> int:
     return max(job.renewed_at_ms, peer.heard_at_ms) if peer else job.renewed_at_ms
 
 
-def _job_due(row: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> int:
-    if row.actual not in LIVE_JOB:
+def _job_due(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> int:
+    if job.actual not in LIVE_JOB:
         return 0
-    due = renewed_at_ms + row.lease_ms
-    if row.actual is _RUNNING:
-        # The agent ends an overdue job itself; this is a lease later, for an agent that did not.
-        return min(due, row.started_at_ms + row.timeout_ms + row.lease_ms)
-    window_ms = max(timing.start_within_ms, row.lease_ms)
-    told_to_stop = level >= ASKED_BACK_LEVEL and row.desired is Desired.STOP
-    return min(due, row.granted_at_ms + window_ms * (2 if told_to_stop else 1))
+    due = renewed_at_ms + job.lease_ms
+    if job.actual is _RUNNING:
+        # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
+        return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
+    window_ms = max(timing.start_within_ms, job.lease_ms)
+    told_to_stop = level >= ASKED_BACK_LEVEL and job.desired is Desired.STOP
+    return min(due, job.granted_at_ms + window_ms * (2 if told_to_stop else 1))
 
 
-def _work_due(row: Work, timing: Timing, retention: Retention) -> int:
-    if row.status is _PENDING:
-        return row.expires_at_ms
-    return 0 if row.status in LIVE_WORK or row.kept else row.finished_at_ms + retention.work_ms
+def _work_due(item: Work, timing: Timing, retention: Retention) -> int:
+    if item.status is _PENDING:
+        return item.expires_at_ms
+    return 0 if item.status in LIVE_WORK or item.kept else item.finished_at_ms + retention.work_ms
 
 
-def _peer_due(row: Peer, timing: Timing, retention: Retention) -> int:
-    if row.status is _ALIVE:
-        due = row.heard_at_ms + timing.suspect_after_ms
-    elif row.status is _SUSPECT:
-        due = max(row.heard_at_ms, row.vouched_at_ms) + timing.dead_after_ms
+def _peer_due(peer: Peer, timing: Timing, retention: Retention) -> int:
+    if peer.status is _ALIVE:
+        due = peer.heard_at_ms + timing.suspect_after_ms
+    elif peer.status is _SUSPECT:
+        due = max(peer.heard_at_ms, peer.vouched_at_ms) + timing.dead_after_ms
     else:
-        due = row.heard_at_ms + retention.dead_peer_ms
-    others = (row.drain_deadline_ms, row.held_until_ms, *(drain.until_ms for drain in row.gpu_drains))
-    return max(min([due, *filter(None, others)]), 1)
+        due = peer.heard_at_ms + retention.dead_peer_ms
+    other_deadlines = (peer.drain_deadline_ms, peer.held_until_ms, *(drain.until_ms for drain in peer.gpu_drains))
+    return max(min([due, *filter(None, other_deadlines)]), 1)
 
 
-def _token_due(row: Token, timing: Timing, retention: Retention) -> int:
-    return row.ended_at_ms + retention.token_ms if row.ended else row.expires_at_ms
+def _token_due(token: Token, timing: Timing, retention: Retention) -> int:
+    return token.ended_at_ms + retention.token_ms if token.ended else token.expires_at_ms
 
 
-#: tables whose rows have deadlines, and when each row is due by itself, in ms of the cluster clock; 0 is never
+#: For each table with deadlines, a function that returns a row's deadline in cluster clock milliseconds (0 means
+#: never).
 DUE_TIMES: Mapping[str, Callable[[Any, Timing, Retention], int]] = {
     "peers": _peer_due,
     "work": _work_due,

@@ -1,4 +1,4 @@
-"""What several indexes are made of: counters and groups that are there only while something is in them."""
+"""Index helpers for counters and groups that are removed when they become empty."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ P = TypeVar("P", bound=tuple[object, ...])
 
 
 def count(counter: dict[K, int], key: K, by: int) -> None:
-    """Add to one counter of several; one that is 0 is removed."""
+    """Add `by` to a key's count, and remove the key if the count reaches 0."""
     total = counter.get(key, 0) + by
     if total:
         counter[key] = total
@@ -20,7 +20,7 @@ def count(counter: dict[K, int], key: K, by: int) -> None:
 
 
 def update_members(lists: dict[str, dict[str, None]], name: str, key: str, by: int) -> None:
-    """Add a key to the members of a name (1) or remove it (-1); a name without members is removed."""
+    """Add a key to the named group (1) or remove it (-1). An empty group is removed."""
     members = lists.setdefault(name, {})
     if by > 0:
         members[key] = None
@@ -31,7 +31,7 @@ def update_members(lists: dict[str, dict[str, None]], name: str, key: str, by: i
 
 
 def update_of_config(groups: dict[str, dict[str, Any]], key: str, old: Any, new: Any) -> bool:
-    """Write a row into the group of its config, or remove it (None); an empty group is removed."""
+    """Store a row in its config's group, or remove the row if `new` is None. An empty group is removed."""
     if new is not None:
         groups.setdefault(new.config, {})[key] = new
         return False
@@ -43,7 +43,7 @@ def update_of_config(groups: dict[str, dict[str, Any]], key: str, old: Any, new:
 
 
 def update_sorted(groups: dict[K, SortedTuples[P]], name: K, entry: P, by: int) -> None:
-    """Add an entry to a named group (1) or remove it (-1); an empty group is removed."""
+    """Add an entry to the named sorted group (1) or remove it (-1). An empty group is removed."""
     group = groups.get(name)
     if group is None:
         group = groups[name] = SortedTuples()

@@ -1,4 +1,4 @@
-"""Indexes of the matches."""
+"""Indexes of match results."""
 
 from __future__ import annotations
 
@@ -7,39 +7,41 @@ from msgspec.structs import replace
 from statemachine.schema.matches import Match, PairStanding
 from statemachine.tallies import added, bins_of, flipped, sum_histograms
 
-#: how the items and matches of repeated evaluations begin, and why these are void: they only check another match
+#: The ID prefix of audit work items and matches, and the prefix of their void reason. An audit match is void because it
+#: only verifies another match.
 AUDIT, AUDIT_OF = "audit/", "repeats "
 
 
 class MatchIndexes:
-    """What the matches of a plan, and those that a node played, add up to."""
+    """Match totals by plan and by the node that played the match."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: by plan: the sums of its matches that are not void, by (name of the match, players in their order)
+        #: Totals of each plan's non-void matches, keyed by the match name and the two player names in sorted order.
         self.meetings: dict[str, dict[tuple[str, str, str], PairStanding]] = {}
-        #: how the games of a pair (config, a, b, number of classes) came out on each node, the latest pair last
+        #: Per-node result histograms for each (config, player a, player b, number of bins). The most recent pair is
+        #: last.
         self.results_by_node: dict[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]] = {}
-        #: matches that another node repeated, with the match of the repetition
+        #: The ID of the audit match for each match that another node replayed.
         self.audits: dict[str, str] = {}
 
     def _match(self, key: str, old: Match | None, new: Match) -> bool:
-        """Matches are never deleted, and only become void."""
+        """Index a new or voided match. Matches are never deleted or otherwise changed."""
         self._sort_by_node(key, old, new)
-        counted = new.counted
-        if not counted or (old is None and new.voided):
+        in_plan = new.counted
+        if not in_plan or (old is None and new.voided):
             return False
         a, b = sorted((new.result.a, new.result.b))
-        sums = self.meetings.setdefault(counted.plan, {})
-        row = sums.get((counted.meeting, a, b)) or PairStanding(new.config, a, b)
-        row = added(row, new.result, -1 if new.voided else 1)
-        if row.matches:
-            # A snapshot no longer shows whether a match with a histogram was among them.
-            sums[counted.meeting, a, b] = row if any(row.histogram) else replace(row, histogram=())
+        standings = self.meetings.setdefault(in_plan.plan, {})
+        standing = standings.get((in_plan.meeting, a, b)) or PairStanding(new.config, a, b)
+        standing = added(standing, new.result, -1 if new.voided else 1)
+        if standing.matches:
+            # Drop an all-zero histogram, because a replica that loaded a snapshot cannot know that there was one.
+            standings[in_plan.meeting, a, b] = standing if any(standing.histogram) else replace(standing, histogram=())
         else:
-            del sums[counted.meeting, a, b]
-            if not sums:
-                del self.meetings[counted.plan]
+            del standings[in_plan.meeting, a, b]
+            if not standings:
+                del self.meetings[in_plan.plan]
         return False
 
     def _sort_by_node(self, key: str, old: Match | None, new: Match) -> None:
@@ -52,7 +54,7 @@ class MatchIndexes:
         nodes = dict(self.results_by_node.pop(pair, ()) if old is None else self.results_by_node.get(pair, ()))
         if new.peer and not (old is None and new.voided):
             nodes[new.peer] = sum_histograms(nodes.get(new.peer, ()), bins, -1 if new.voided else 1)
-        if kept := tuple(sorted((node, sums) for node, sums in nodes.items() if any(sums))):
-            self.results_by_node[pair] = kept
+        if nonempty := tuple(sorted((node, histogram) for node, histogram in nodes.items() if any(histogram))):
+            self.results_by_node[pair] = nonempty
         else:
             self.results_by_node.pop(pair, None)

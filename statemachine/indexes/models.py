@@ -1,4 +1,4 @@
-"""Indexes of the models, their tests and what they are rated by."""
+"""Indexes of models, gauntlets and the results that ratings are computed from."""
 
 from __future__ import annotations
 
@@ -11,44 +11,44 @@ from statemachine.schema.matches import PairStanding
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.tallies import ConfigResults
 
-#: looking a member up on its class costs a Python call
+#: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _CHAMPION = ModelStatus.CHAMPION
 _CANDIDATE = ModelStatus.CANDIDATE
 _OPEN_TEST = frozenset({GauntletStatus.RUNNING, GauntletStatus.INCONCLUSIVE})
 
 
 class ModelIndexes(BranchIndexes):
-    """The models of each config, who is champion, and who is tested."""
+    """The models, champion, candidate models and gauntlets of each config."""
 
     def __init__(self) -> None:
         super().__init__()
-        #: models by config, oldest first: (seq, digest)
+        #: (seq, digest) of each config's models, oldest first.
         self.models: dict[str, SortedTuples[tuple[int, str]]] = {}
-        #: that of its parent plays for a branch that has none of its own
+        #: The champion of each config. A branch without its own champion uses the model that it started from.
         self.champions: dict[str, str] = {}
-        #: those of them that wait for their verdict
+        #: (seq, digest) of each config's models that are awaiting a verdict.
         self.candidates: dict[str, SortedTuples[tuple[int, str]]] = {}
-        #: the sums of the pairs of each config, by their keys
+        #: Pairwise totals, by config and then by pair key.
         self.standings: dict[str, dict[str, PairStanding]] = {}
-        #: by game, what `elo.table_of` made of its rows, until one of them is written
+        #: The cached result of `elo.table_of` for each game config. A write to any underlying row invalidates it.
         self.rated: dict[str, ConfigResults] = {}
-        #: by config, its tests that run or have found no verdict, in the order of their starts
+        #: The running and inconclusive gauntlets of each config, in the order in which they started.
         self.open_tests: dict[str, dict[str, None]] = {}
-        #: by candidate, all its tests
+        #: All gauntlets of each candidate model.
         self.tests: dict[str, dict[str, None]] = {}
 
     def _model(self, key: str, old: Model | None, new: Model) -> bool:
-        """Models are never deleted."""
+        """Index a new or changed model. Models are never deleted."""
         self.rated.pop(self.game_of(new.config), None)
         if old is not None and old.config != new.config:
-            # A branch gives its champion to its parent, or has it back.
+            # The model moved between a branch and its parent, because of a take-over or its reversal.
             update_sorted(self.models, old.config, (old.seq, key), -1)
             if old.status is _CHAMPION:
                 del self.champions[old.config]
             old = None
-        was, now = old is not None and old.status is _CANDIDATE, new.status is _CANDIDATE
-        if was != now:
-            update_sorted(self.candidates, new.config, (new.seq, key), 1 if now else -1)
+        was_candidate, is_candidate = old is not None and old.status is _CANDIDATE, new.status is _CANDIDATE
+        if was_candidate != is_candidate:
+            update_sorted(self.candidates, new.config, (new.seq, key), 1 if is_candidate else -1)
         if old is None:
             update_sorted(self.models, new.config, (new.seq, key), 1)
         elif old.status is _CHAMPION:
@@ -61,7 +61,7 @@ class ModelIndexes(BranchIndexes):
         super()._branch(key, old, new)
         self.rated.pop(new.spec.parent, None)
         if self.champions.get(key, "") in ("", old.model if old is not None else ""):
-            # It has no champion of its own.
+            # The branch has no champion of its own.
             if new.model:
                 self.champions[key] = new.model
             else:
@@ -69,18 +69,18 @@ class ModelIndexes(BranchIndexes):
         return False
 
     def _standing(self, key: str, old: PairStanding | None, new: PairStanding | None) -> bool:
-        row = new or old
-        assert row is not None
-        self.rated.pop(row.config, None)
+        standing = new or old
+        assert standing is not None
+        self.rated.pop(standing.config, None)
         return update_of_config(self.standings, key, old, new)
 
     def _gauntlet(self, key: str, old: Gauntlet | None, new: Gauntlet) -> bool:
-        """Tests are never deleted."""
+        """Index a new or changed gauntlet. Gauntlets are never deleted."""
         config = new.spec.config
         self.rated.pop(self.game_of(config), None)
         if old is None:
             update_members(self.tests, new.spec.candidate, key, 1)
-        was, now = old is not None and old.status in _OPEN_TEST, new.status in _OPEN_TEST
-        if was != now:
-            update_members(self.open_tests, config, key, 1 if now else -1)
+        was_open, is_open = old is not None and old.status in _OPEN_TEST, new.status in _OPEN_TEST
+        if was_open != is_open:
+            update_members(self.open_tests, config, key, 1 if is_open else -1)
         return False

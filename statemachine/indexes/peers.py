@@ -1,4 +1,4 @@
-"""Indexes of the nodes."""
+"""Indexes of nodes."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from statemachine.schema.peers import Peer, PeerStatus
 
 
 class PeerIndexes:
-    """Which nodes there are, and what they can do."""
+    """Indexes of nodes by status, role, label and capability."""
 
     def __init__(self) -> None:
         super().__init__()
         self.peers_by_status: dict[PeerStatus, int] = dict.fromkeys(PeerStatus, 0)
-        #: by object store: the peers with access to it, whatever their status
+        #: The nodes that can access each object store, regardless of their status.
         self.store_nodes: dict[str, set[str]] = {}
-        #: peers that say why they take no work, whatever their status
+        #: Nodes that report a reason for not accepting jobs, regardless of their status.
         self.not_ready: set[str] = set()
-        #: by label: the peers that have it, whatever their status
+        #: The nodes that have each label, regardless of their status.
         self.labelled: dict[str, set[str]] = {}
-        #: peers that joined with the role of a voter
+        #: Nodes that joined as voters.
         self.voter_peers: set[str] = set()
         self.draining_or_dead: set[str] = set()
-        #: peers that report files of another cluster
+        #: Nodes that report files belonging to another cluster.
         self.with_orphans: set[str] = set()
-        #: by template or version of a project: the peers where it cannot run, whatever their status
+        #: The nodes that cannot run each job template or code version, regardless of their status.
         self.lacking: dict[str, set[str]] = {}
 
     def _peer(self, key: str, old: Peer | None, new: Peer | None) -> bool:
@@ -56,12 +56,12 @@ class PeerIndexes:
         return True
 
     def _label(self, key: str, old: Peer | None, new: Peer | None) -> None:
-        """Keep in step which peers have which label, and so access to which object store."""
-        had = set(old.facts.labels) if old is not None else set()
-        has = set(new.facts.labels) if new is not None else set()
+        """Update the index of nodes by label, and the object store index that is derived from labels."""
+        old_labels = set(old.facts.labels) if old is not None else set()
+        new_labels = set(new.facts.labels) if new is not None else set()
         for index, prefix in ((self.labelled, ""), (self.store_nodes, STORE)):
-            for label in sorted(label for label in has ^ had if label.startswith(prefix)):
-                if label in has:
+            for label in sorted(label for label in new_labels ^ old_labels if label.startswith(prefix)):
+                if label in new_labels:
                     index.setdefault(label, set()).add(key)
                     continue
                 index[label].discard(key)

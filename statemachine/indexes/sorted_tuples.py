@@ -1,4 +1,4 @@
-"""A sorted collection that is fast for a million tuples."""
+"""A sorted collection that scales to a million tuples."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SPLIT = 1024
 
 
 class SortedTuples(Generic[Key]):
-    """Distinct tuples in ascending order, fast for a million: O(log n + block) to add and discard."""
+    """Distinct tuples in ascending order. Adding or discarding a tuple takes O(log n + block size) time."""
 
     __slots__ = ("_blocks", "_firsts", "_size")
 
@@ -44,33 +44,33 @@ class SortedTuples(Generic[Key]):
             return
         block = self._blocks[-1]
         if key > block[-1]:
-            # Most keys are the newest.
-            at = len(self._blocks) - 1
+            # Fast path: most new keys sort last.
+            block_index = len(self._blocks) - 1
             block.append(key)
         else:
-            at = max(bisect_right(self._firsts, key) - 1, 0)
-            block = self._blocks[at]
+            block_index = max(bisect_right(self._firsts, key) - 1, 0)
+            block = self._blocks[block_index]
             insort(block, key)
-            self._firsts[at] = block[0]
+            self._firsts[block_index] = block[0]
         if len(block) > _SPLIT:
-            half = block[_SPLIT // 2 :]
+            upper_half = block[_SPLIT // 2 :]
             del block[_SPLIT // 2 :]
-            self._blocks.insert(at + 1, half)
-            self._firsts.insert(at + 1, half[0])
+            self._blocks.insert(block_index + 1, upper_half)
+            self._firsts.insert(block_index + 1, upper_half[0])
 
     def discard(self, key: Key) -> None:
         """Remove `key` if it is in the collection."""
-        at = bisect_right(self._firsts, key) - 1
-        if at < 0:
+        block_index = bisect_right(self._firsts, key) - 1
+        if block_index < 0:
             return
-        block = self._blocks[at]
+        block = self._blocks[block_index]
         i = bisect_left(block, key)
         if i == len(block) or block[i] != key:
             return
         del block[i]
         self._size -= 1
         if block:
-            self._firsts[at] = block[0]
+            self._firsts[block_index] = block[0]
         else:
-            del self._blocks[at]
-            del self._firsts[at]
+            del self._blocks[block_index]
+            del self._firsts[block_index]

@@ -1,4 +1,4 @@
-"""Indexes of the queue and of the jobs that are not over."""
+"""Indexes of the work queue and of live jobs."""
 
 from __future__ import annotations
 
@@ -15,60 +15,60 @@ from statemachine.schema.work import OPEN_WORK, Work, WorkStatus
 from statemachine.types import Needs
 
 _OPEN = tuple(status for status in WorkStatus if status in OPEN_WORK)
-#: looking a member up on its class costs a Python call, and these are asked for with every row
+#: Aliases for speed: these are used for every row, and each lookup of an enum member on its class costs a Python call.
 _PENDING = WorkStatus.PENDING
 _COMPLETED, _FAILED = WorkStatus.COMPLETED, WorkStatus.FAILED
 _STOP = Desired.STOP
 
 
 class WorkClass:
-    """Open items and live jobs of one work type and config."""
+    """The unfinished work items and live jobs of one work type and config."""
 
     __slots__ = ("asks", "counts", "live", "made", "queue", "stem")
 
     def __init__(self, work_type: str, config: str) -> None:
-        #: how the items begin that the leader's policies make
+        #: ID prefix of the work items that the leader's controllers create.
         self.stem = f"{work_type}-{config}-"
-        #: how many of the pending items do
+        #: Number of pending items whose ID has that prefix.
         self.made = 0
-        #: open items by status
+        #: Number of unfinished items in each status.
         self.counts: dict[WorkStatus | None, int] = dict.fromkeys(_OPEN, 0)
-        #: pending items, best first: (-priority, seq, work id)
+        #: Pending items as (-priority, seq, work ID), most urgent first.
         self.queue: SortedTuples[tuple[int, int, str]] = SortedTuples()
-        #: how many pending items have which template and needs
+        #: Number of pending items for each combination of job template and resource requirements.
         self.asks: dict[tuple[str, Needs | None], int] = {}
-        #: jobs that are not over
+        #: Number of live jobs.
         self.live = 0
 
 
 class WorkIndexes(DeadlineQueue):
-    """What is open, what it needs, and what waits for it."""
+    """Indexes of unfinished work items, their inputs, their dependents and their jobs."""
 
     def __init__(self) -> None:
         super().__init__()
         self.work_by_status: dict[WorkStatus, int] = dict.fromkeys(WorkStatus, 0)
-        #: by work type and config, those of which something is open
+        #: Work classes with unfinished items or live jobs, by work type and then by config.
         self.classes: dict[str, dict[str, WorkClass]] = {}
-        #: open items by their unique name
+        #: The ID of the unfinished item that holds each unique name.
         self.unique: dict[str, str] = {}
-        #: items that failed for good, by work type and config: (finished_at_ms, work id)
+        #: (finished_at_ms, work ID) of the permanently failed items of each (work type, config).
         self.failed: dict[tuple[str, str], SortedTuples[tuple[int, str]]] = {}
-        #: the open items of each gauntlet or plan
+        #: The unfinished items of each gauntlet or plan.
         self.gauntlet_work: dict[str, dict[str, None]] = {}
-        #: items that have not completed, by what they depend on; those that were opened last are the last ones
+        #: The items that depend on each item and have not completed. The most recently queued items are last.
         self.dependents: dict[str, dict[str, None]] = {}
-        #: how many open items read an artifact
+        #: Number of unfinished items that read each artifact.
         self.readers: dict[str, int] = {}
-        #: files that items need which are kept for their models, and how many of these do
+        #: Reference counts of the artifacts that are retained so that kept models can be reproduced.
         self.kept: dict[str, int] = {}
-        #: jobs that are not over by peer, oldest grant first
+        #: The live jobs of each node, in the order in which they were assigned.
         self.live_jobs: dict[str, dict[str, None]] = {}
         self.claims: dict[str, dict[str, None]] = {}
-        #: how many of a peer's jobs that are not over have been told to stop
+        #: Number of live jobs on each node that have been asked to stop.
         self.stopping: dict[str, int] = {}
 
     def groups(self) -> Iterator[tuple[str, str, WorkClass]]:
-        """(work type, config, what is open of them)."""
+        """Yield (work type, config, work class) for each class with unfinished items or live jobs."""
         for work_type, configs in self.classes.items():
             for config, group in configs.items():
                 yield work_type, config, group
@@ -78,87 +78,87 @@ class WorkIndexes(DeadlineQueue):
         return configs.get(config) if configs is not None else None
 
     def open_items(self, work_type: str, config: str, status: WorkStatus) -> int:
-        """Items of a class that are pending, claimed or running."""
+        """Return the number of items of a work type and config that have `status` (pending, claimed or running)."""
         group = self.group(work_type, config)
         return group.counts[status] if group is not None else 0
 
     def live(self, work_type: str, config: str) -> int:
-        """Jobs of a class that are not over."""
+        """Return the number of live jobs of a work type and config."""
         group = self.group(work_type, config)
         return group.live if group is not None else 0
 
     @property
     def live_total(self) -> int:
-        """Jobs that are not over."""
+        """The total number of live jobs."""
         return sum(group.live for _, _, group in self.groups())
 
     def live_by_type(self) -> dict[str, int]:
-        """Jobs that are not over by work type."""
+        """Return the number of live jobs of each work type."""
         counts = {kind: sum(group.live for group in configs.values()) for kind, configs in self.classes.items()}
         return {kind: count for kind, count in counts.items() if count}
 
     def live_jobs_of(self, peer: str) -> list[str]:
-        """Ids of the peer's jobs that are not over, oldest grant first."""
+        """Return the IDs of a node's live jobs, in the order in which they were assigned."""
         return list(self.live_jobs.get(peer, ()))
 
     def _work(self, key: str, old: Work | None, new: Work | None) -> bool:
-        row = new or old
-        assert row is not None
-        spec = row.spec
-        if row.kept is not UNSET:
+        item = new or old
+        assert item is not None
+        spec = item.spec
+        if item.kept is not UNSET:
             self._keep(old, new)
-        was = old.status if old is not None else None
-        now = new.status if new is not None else None
-        if was is now:
-            if old is not None and new is not None and old.spec is not new.spec and now in OPEN_WORK:
-                # It has got files that it waited for.
-                for made in new.spec.inputs[len(old.spec.inputs) :]:
-                    count(self.readers, made.digest, 1)
-            return row.kept is not UNSET
-        if was is not None:
-            self.work_by_status[was] -= 1
-        if now is not None:
-            self.work_by_status[now] += 1
-        if now is _FAILED or was is _FAILED:
-            ended = new if new is not None and now is _FAILED else old
-            assert ended is not None
-            entry = (ended.finished_at_ms, key)
-            update_sorted(self.failed, (spec.work_type, spec.config), entry, 1 if now is _FAILED else -1)
+        old_status = old.status if old is not None else None
+        new_status = new.status if new is not None else None
+        if old_status is new_status:
+            if old is not None and new is not None and old.spec is not new.spec and new_status in OPEN_WORK:
+                # The item received input files from a completed dependency.
+                for new_input in new.spec.inputs[len(old.spec.inputs) :]:
+                    count(self.readers, new_input.digest, 1)
+            return item.kept is not UNSET
+        if old_status is not None:
+            self.work_by_status[old_status] -= 1
+        if new_status is not None:
+            self.work_by_status[new_status] += 1
+        if new_status is _FAILED or old_status is _FAILED:
+            failed_item = new if new is not None and new_status is _FAILED else old
+            assert failed_item is not None
+            entry = (failed_item.finished_at_ms, key)
+            update_sorted(self.failed, (spec.work_type, spec.config), entry, 1 if new_status is _FAILED else -1)
         if spec.depends_on:
-            self._depend(key, spec, may_run=now is not None and now is not _COMPLETED)
-        was_open, is_open = was in OPEN_WORK, now in OPEN_WORK
+            self._depend(key, spec, may_run=new_status is not None and new_status is not _COMPLETED)
+        was_open, is_open = old_status in OPEN_WORK, new_status in OPEN_WORK
         if not was_open and not is_open:
             return True
         group = self._group(spec.work_type, spec.config)
         counts = group.counts
         if was_open:
-            counts[was] -= 1
-            if was is _PENDING:
-                group.queue.discard((-spec.priority, row.seq, key))
+            counts[old_status] -= 1
+            if old_status is _PENDING:
+                group.queue.discard((-spec.priority, item.seq, key))
                 group.made -= key.startswith(group.stem)
                 count(group.asks, (spec.template, spec.needs), -1)
         if is_open:
-            counts[now] += 1
-            if now is _PENDING:
-                group.queue.add((-spec.priority, row.seq, key))
+            counts[new_status] += 1
+            if new_status is _PENDING:
+                group.queue.add((-spec.priority, item.seq, key))
                 group.made += key.startswith(group.stem)
                 count(group.asks, (spec.template, spec.needs), 1)
         if was_open != is_open:
-            if spec.inputs or row.window or spec.unique or spec.gauntlet:
-                self._opened(key, row, 1 if is_open else -1)
+            if spec.inputs or item.window or spec.unique or spec.gauntlet:
+                self._opened(key, item, 1 if is_open else -1)
             if was_open:
                 self._forget_empty(spec.work_type, spec.config, group)
         return True
 
     def _keep(self, old: Work | None, new: Work | None) -> None:
-        """Count the files that an item needs while it is kept."""
-        for row, by in ((new, 1), (old, -1)):
-            if row is not None and row.kept:
-                for digest in dict.fromkeys((*row.kept, *row.reads)):
-                    count(self.kept, digest, by)
+        """Update the reference counts of the artifacts that a retained work item needs."""
+        for item, delta in ((new, 1), (old, -1)):
+            if item is not None and item.kept:
+                for digest in dict.fromkeys((*item.kept, *item.reads)):
+                    count(self.kept, digest, delta)
 
     def _depend(self, key: str, spec: AddWork, *, may_run: bool) -> None:
-        """An item that depends on others may run now or after a retry, or not any more."""
+        """Update the dependents index. `may_run` is whether the item can still run, either now or after a retry."""
         for name in dict.fromkeys(spec.depends_on):
             waiting = self.dependents.setdefault(name, {})
             waiting.pop(key, None)
@@ -166,21 +166,21 @@ class WorkIndexes(DeadlineQueue):
                 waiting[key] = None
             elif not waiting:
                 del self.dependents[name]
-                # It may have been kept for this one alone.
+                # The dependency may have been retained only for this item, so check whether it can now be deleted.
                 self.schedule("work", name, 1)
 
-    def _opened(self, key: str, row: Work, by: int) -> None:
-        """An item became open, or is open no longer (-1)."""
-        spec = row.spec
-        for digest in row.reads:
-            count(self.readers, digest, by)
+    def _opened(self, key: str, item: Work, delta: int) -> None:
+        """Update the indexes for an item that was queued (1) or has finished (-1)."""
+        spec = item.spec
+        for digest in item.reads:
+            count(self.readers, digest, delta)
         if spec.unique:
-            if by > 0:
+            if delta > 0:
                 self.unique[spec.unique] = key
             else:
                 del self.unique[spec.unique]
         if spec.gauntlet:
-            update_members(self.gauntlet_work, spec.gauntlet, key, by)
+            update_members(self.gauntlet_work, spec.gauntlet, key, delta)
 
     def _group(self, work_type: str, config: str) -> WorkClass:
         try:
@@ -202,28 +202,28 @@ class WorkIndexes(DeadlineQueue):
             if old.desired is not new.desired:
                 self._stop(old, new)
             return False
-        row = new or old
-        assert row is not None
-        was = old is not None and old.actual in LIVE_JOB
-        now = new is not None and new.actual in LIVE_JOB
-        if was != now:
-            live = new if now else old
+        job = new or old
+        assert job is not None
+        was_live = old is not None and old.actual in LIVE_JOB
+        is_live = new is not None and new.actual in LIVE_JOB
+        if was_live != is_live:
+            live = new if is_live else old
             if live is not None and live.desired is _STOP:
                 self._stop(old, new)
-            group = self._group(row.work_type, row.config)
-            if now:
+            group = self._group(job.work_type, job.config)
+            if is_live:
                 group.live += 1
-                update_members(self.live_jobs, row.peer, key, 1)
+                update_members(self.live_jobs, job.peer, key, 1)
             else:
                 group.live -= 1
-                update_members(self.live_jobs, row.peer, key, -1)
-                self._forget_empty(row.work_type, row.config, group)
-        if row.claim and (old is None or new is None):
-            update_members(self.claims, row.claim, key, 1 if old is None else -1)
-        return now
+                update_members(self.live_jobs, job.peer, key, -1)
+                self._forget_empty(job.work_type, job.config, group)
+        if job.claim and (old is None or new is None):
+            update_members(self.claims, job.claim, key, 1 if old is None else -1)
+        return is_live
 
     def _stop(self, old: Job | None, new: Job | None) -> None:
-        """A job was told to stop, or one that had been is over."""
-        for row, by in ((old, -1), (new, 1)):
-            if row is not None and row.desired is _STOP and row.actual in LIVE_JOB:
-                count(self.stopping, row.peer, by)
+        """Update the count of stopping jobs after a job is asked to stop or a stopping job finishes."""
+        for job, delta in ((old, -1), (new, 1)):
+            if job is not None and job.desired is _STOP and job.actual in LIVE_JOB:
+                count(self.stopping, job.peer, delta)
