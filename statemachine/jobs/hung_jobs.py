@@ -1,7 +1,8 @@
-"""Detects hung jobs by the time since their last progress.
+"""Detects hung jobs from the time since they last reported progress.
 
-For each successful job the longest time without progress is kept; without any progress that is its whole run. A
-running job hangs when it makes no progress for three times the median of its work type and config.
+The longest interval without progress is recorded for each successful job. If a job never reports progress, that
+interval is its whole run time. A running job is considered hung if it makes no progress for three times the median
+interval of its work type and config.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from statemachine.schema.figures import Pace
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
-#: jobs of a kind that are remembered; with fewer than the least, nothing is said about it
+#: Maximum and minimum number of recorded intervals per work type and config. Below the minimum, hangs are not detected.
 MAX_SILENCES = 15
 MIN_SILENCES = 3
 SILENCE_FACTOR = 3
@@ -23,40 +24,40 @@ def kind_of(work_type: str, config: str) -> str:
 
 
 def record_silence(txn: Txn, job: Job) -> None:
-    """Remember the longest silence of a job that succeeds now."""
+    """Record the longest interval without progress of a job that has just succeeded."""
     if not job.progress_at_ms:
-        return  # it ended before it was reported as running
-    silence = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
+        return  # The job finished before it was reported as running.
+    longest_gap_ms = max(job.silence_ms, txn.now_ms - job.progress_at_ms)
     key = kind_of(job.work_type, job.config)
-    row = txn.paces.get(key)
-    if row is None:
-        txn.paces.put(key, Pace(job.work_type, job.config, (silence,)))
+    pace = txn.paces.get(key)
+    if pace is None:
+        txn.paces.put(key, Pace(job.work_type, job.config, (longest_gap_ms,)))
     else:
-        txn.paces.change(key, silences_ms=(*row.silences_ms, silence)[-MAX_SILENCES:])
+        txn.paces.change(key, silences_ms=(*pace.silences_ms, longest_gap_ms)[-MAX_SILENCES:])
 
 
 def limit_ms(pace: Pace | None, floor_ms: int) -> int:
-    """The silence after which a job of this kind hangs; 0 when too little is known of its kind."""
+    """Return the time without progress after which a job is considered hung, or 0 if there are too few samples."""
     if pace is None or len(pace.silences_ms) < MIN_SILENCES:
         return 0
     return max(SILENCE_FACTOR * median_high(pace.silences_ms), floor_ms)
 
 
 def hang_evidence(state: State, job: Job) -> str:
-    """The evidence that a running job hangs; empty when it does not, or when its node was not heard lately."""
+    """Explain why a running job is considered hung. Return "" if it is not, or if its node has no recent heartbeat."""
     peer = None if job.claim else state.peers.get(job.peer)
-    heard = max(job.renewed_at_ms, peer.heard_at_ms if peer else 0)
-    if not job.started_at_ms or state.now_ms - heard > 2 * state.timing.heartbeat_ms:
+    last_contact_ms = max(job.renewed_at_ms, peer.heard_at_ms if peer else 0)
+    if not job.started_at_ms or state.now_ms - last_contact_ms > 2 * state.timing.heartbeat_ms:
         return ""
-    # A node that comes back from silence has time to tell what its jobs did meanwhile.
-    silent = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
+    # Give a node that has just reconnected time to report the progress of its jobs.
+    stalled_ms = state.now_ms - max(job.progress_at_ms, peer.flaps_at_ms if peer else 0)
     pace = state.paces.get(kind_of(job.work_type, job.config))
     limit = limit_ms(pace, state.timing.hung_floor_ms)
-    if pace is None or not limit or silent < limit:
+    if pace is None or not limit or stalled_ms < limit:
         return ""
     counts = ", ".join(f"{name}={n}" for name, n in sorted(job.counts.items())) or "none"
     return (
-        f"it made no progress for {silent // 1000} s, and jobs of {job.work_type} {job.config or 'no config'} are "
-        f"silent for {median_high(pace.silences_ms) // 1000} s in the median of the last {len(pace.silences_ms)}; "
-        f"its counts: {counts}"
+        f"no progress for {stalled_ms // 1000} s; in the last {len(pace.silences_ms)} {job.work_type} jobs "
+        f"({job.config or 'no config'}), the longest pause had a median of {median_high(pace.silences_ms) // 1000} s; "
+        f"progress counters: {counts}"
     )[:256]

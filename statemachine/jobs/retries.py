@@ -1,4 +1,4 @@
-"""What becomes of a work item whose job ended without a result: another attempt, after a pause, or a dead letter."""
+"""Decides whether a work item whose job produced no result is retried after a backoff or fails permanently."""
 
 from __future__ import annotations
 
@@ -11,61 +11,66 @@ from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
 from statemachine.state import Txn
 from statemachine.work.queue import end_dependents
 
-#: failures that say nothing about the item: the attempt is given back
+#: Error classes that the work item did not cause. These failures do not count against `max_attempts`.
 BLAMELESS = frozenset({"infrastructure", "preempted", "lost", "stopped"})
-#: the error class of an item that failed on so many nodes that it is no fault of theirs
+#: Error class of a work item that failed on so many nodes that the item itself must be at fault.
 POISONED = "poisoned"
-#: bindings of an item to nodes, per attempt, after which it fails even if no attempt was used up
+#: A work item fails after this many jobs per allowed attempt, even if none of the jobs counted as an attempt.
 GRANTS_PER_ATTEMPT = 20
-#: the feature level from which an item waits longer each time it returns without having used up an attempt
+#: From this feature level on, the backoff also grows with each requeue that does not count as an attempt.
 BLAMELESS_BACKOFF_LEVEL = 2
-#: such returns before that
+#: Number of such requeues before the backoff starts to grow.
 FREE_RETURNS = 3
-#: the feature level from which the first ends by a signal from outside use up no attempt, and how many those are
+#: From this feature level on, the first `FREE_KILLS` jobs killed by an external signal do not count as attempts.
 FREE_KILLS_LEVEL, FREE_KILLS = 3, 3
-#: exit codes of SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, which a program does not get by a fault of its own
+#: Exit codes for SIGHUP, SIGINT, SIGQUIT, SIGKILL and SIGTERM, which are sent from outside rather than caused by a
+#: crash.
 _KILLED = frozenset({129, 130, 131, 137, 143})
 
 
-def return_work(txn: Txn, row: Job, error_class: str, reason: str) -> str:
-    """Return the item to the queue, or make it a dead letter."""
+def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
+    """Requeue a job's work item, or fail the item permanently. Return the item's new status."""
     if error_class != "lost":
-        usage.count(txn, row)
-        spending.count(txn, row)
-    work = txn.work.require(row.work)
+        usage.count(txn, job)
+        spending.count(txn, job)
+    work = txn.work.require(job.work)
     if work.status not in LIVE_WORK:
         return work.status
     blameless = error_class in BLAMELESS or error_class == "released"
     spared = not blameless and _is_spared(txn, work)
-    # Such ends give the attempt back. A process may also fail before it was reported as running.
-    burnt = work.attempts - (work.status is WorkStatus.RUNNING) + (not blameless and not spared)
-    # Where memory ran out another node is better; who else killed it says nothing about the node.
-    failed_on = work.failed_on if blameless or (spared and error_class != "oom") else (*work.failed_on, row.peer)
+    # Blameless failures and spared kills refund the attempt. A job may also fail before it was reported as running.
+    attempts_used = work.attempts - (work.status is WorkStatus.RUNNING) + (not blameless and not spared)
+    # After an out-of-memory kill, prefer another node. Other external kills do not indicate a problem with the node.
+    failed_on = work.failed_on if blameless or (spared and error_class != "oom") else (*work.failed_on, job.peer)
     limits = txn.state.limits
-    txn.work.change(work.work, attempts=burnt, job="", reason=reason, error_class=error_class, failed_on=failed_on)
-    end = ""
-    if burnt >= work.spec.max_attempts:
-        end = f"all {work.spec.max_attempts} attempts failed; the last one said: {reason}"
+    txn.work.change(
+        work.work, attempts=attempts_used, job="", reason=reason, error_class=error_class, failed_on=failed_on
+    )
+    failure_reason = ""
+    if attempts_used >= work.spec.max_attempts:
+        failure_reason = f"all {work.spec.max_attempts} attempts failed; the last one said: {reason}"
     elif len(set(failed_on)) >= limits.poisoned_after_peers:
-        end = f"it failed on {len(set(failed_on))} nodes and is held back: {_errors_by_node(txn, work, failed_on)}"
+        failure_reason = (
+            f"it failed on {len(set(failed_on))} nodes and is held back: {_errors_by_node(txn, work, failed_on)}"
+        )
         txn.work.change(work.work, error_class=POISONED)
     elif work.grants - work.grants_before >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
-        end = f"it was given to nodes {work.grants} times and never got through; the last said: {reason}"
-    if end:
-        _dead_letter(txn, work, end)
+        failure_reason = f"it was given to nodes {work.grants} times and never got through; the last said: {reason}"
+    if failure_reason:
+        _dead_letter(txn, work, failure_reason)
         return WorkStatus.FAILED
     timing = txn.state.timing
     delay = 0
-    if rounds := _rounds(txn, row, work, error_class, len(failed_on)):
-        delay = min(timing.backoff_ms * 2 ** (rounds - 1), timing.backoff_cap_ms)
-        delay += _jitter(row.job, delay * timing.backoff_jitter_percent // 100)
+    if backoff_step := _rounds(txn, job, work, error_class, len(failed_on)):
+        delay = min(timing.backoff_ms * 2 ** (backoff_step - 1), timing.backoff_cap_ms)
+        delay += _jitter(job.job, delay * timing.backoff_jitter_percent // 100)
     txn.work.change(work.work, status=WorkStatus.PENDING, ready_at_ms=txn.now_ms + delay)
     txn.emit("WorkReturned", work.work, reason=reason[:200], error_class=error_class, **txn.subject(work.spec))
     return WorkStatus.PENDING
 
 
 def _is_spared(txn: Txn, work: Work) -> bool:
-    """Whether the last job of an item was killed from outside, by an operator or the kernel, which happened seldom."""
+    """Return whether an item's last job was killed by an operator or the kernel, within the `FREE_KILLS` allowance."""
     if txn.cluster.feature_level < FREE_KILLS_LEVEL:
         return False
     jobs = [txn.jobs.require(f"{work.work}.{n}") for n in range(work.grants_before + 1, work.grants + 1)]
@@ -73,35 +78,35 @@ def _is_spared(txn: Txn, work: Work) -> bool:
 
 
 def _was_killed(job: Job) -> bool:
-    """The cluster's own kills have other classes, such as `timeout`."""
+    """Return whether an external signal killed a job. Kills by the cluster have other classes, such as `timeout`."""
     return job.actual is Actual.FAILED and job.error_class in ("user", "oom") and job.exit_code in _KILLED
 
 
-def _rounds(txn: Txn, row: Job, work: Work, error_class: str, failures: int) -> int:
-    """The exponent of the back-off before the next attempt, from 1; 0 is no wait."""
-    rounds = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
-    unasked = row.desired is not Desired.STOP and error_class in ("infrastructure", "preempted", "stopped")
-    if unasked and txn.cluster.feature_level >= BLAMELESS_BACKOFF_LEVEL:
-        rounds = max(rounds, work.grants - work.grants_before - failures - FREE_RETURNS)
-    return min(rounds, 20)
+def _rounds(txn: Txn, job: Job, work: Work, error_class: str, failures: int) -> int:
+    """Return the backoff step before the next attempt. Step 0 means no delay, and each step after 1 doubles it."""
+    step = 0 if error_class in ("stopped", "preempted", "lost") else max(failures, 1)
+    unrequested_exit = job.desired is not Desired.STOP and error_class in ("infrastructure", "preempted", "stopped")
+    if unrequested_exit and txn.cluster.feature_level >= BLAMELESS_BACKOFF_LEVEL:
+        step = max(step, work.grants - work.grants_before - failures - FREE_RETURNS)
+    return min(step, 20)
 
 
-def _jitter(job: str, most_ms: int) -> int:
-    """Between 0 and `most_ms`, derived from the job's id, since all replicas must agree."""
-    return crc32(job.encode()) % (most_ms + 1)
+def _jitter(job: str, max_ms: int) -> int:
+    """Return a jitter from 0 to `max_ms`, derived from the job ID so that all replicas compute the same value."""
+    return crc32(job.encode()) % (max_ms + 1)
 
 
 def _errors_by_node(txn: Txn, work: Work, failed_on: Collection[str]) -> str:
-    """The last error of an item on each of these nodes."""
-    said: dict[str, str] = {}
+    """Format a work item's last error on each of the given nodes."""
+    errors: dict[str, str] = {}
     for number in range(work.grants_before + 1, work.grants + 1):
         job = txn.jobs.require(f"{work.work}.{number}")
         if job.actual is Actual.FAILED and job.error_class not in BLAMELESS and job.peer in failed_on:
-            said[job.peer] = f"{job.peer} ({job.error_class}): {job.error[:200]}"
-    return "; ".join(said[peer] for peer in sorted(said))
+            errors[job.peer] = f"{job.peer} ({job.error_class}): {job.error[:200]}"
+    return "; ".join(errors[peer] for peer in sorted(errors))
 
 
 def _dead_letter(txn: Txn, work: Work, reason: str) -> None:
-    ended = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
+    failed_item = txn.work.change(work.work, status=WorkStatus.FAILED, finished_at_ms=txn.now_ms, reason=reason[:1024])
     txn.emit("WorkFailed", work.work, reason=reason[:200], **txn.subject(work.spec))
-    end_dependents(txn, ended)
+    end_dependents(txn, failed_item)
