@@ -1,7 +1,7 @@
-"""Where models come from: the code, the parameters, the games and the machine time of their trainings.
+"""Model lineage: the code, parameters, games and machine time that were used to train each model.
 
-Work items, jobs and files are deleted in time, so a row of its own stays with each model. It has the sums of a window
-and not its files, of which there may be thousands.
+Work items, jobs and artifacts are eventually deleted, so each model has a permanent lineage row. The row stores totals
+for the training window instead of its files, which may number in the thousands.
 """
 
 from __future__ import annotations
@@ -17,40 +17,40 @@ from statemachine.state import State, Txn
 from statemachine.work import project_versions
 
 LEVEL = 3
-#: models, and versions, of a window that are named
+#: Maximum number of source models, and of code versions, listed for a training window.
 MAX_SOURCES = 20
 OTHERS = "others"
-#: characters that are kept of a parameter
+#: Maximum stored length of a parameter value, in characters.
 MAX_VALUE = 200
-#: items before a training that are followed back to the games
+#: Maximum number of work items followed when tracing a training job's inputs back to the games.
 MAX_STEPS = 16
 
 
 def record(txn: Txn, digest: str, work: Work, job: Job) -> None:
-    """Keep where a model comes from that a job has made."""
+    """Store the lineage of a model that a job has produced."""
     if txn.cluster.feature_level >= LEVEL and digest not in txn.derivations.rows:
         txn.derivations.put(digest, describe(txn.state, work, job, digest))
 
 
 def of_model(state: State, digest: str) -> Derivation | None:
-    """Where a model comes from; of one that is older than these rows, what its item still tells."""
-    if (kept := state.derivations.get(digest)) is not None:
-        return kept
-    made = maker_of(state, state.models[digest])
-    return describe(state, *made, digest) if made is not None else None
+    """Return a model's lineage. If none is stored, derive it from the model's work item if that still exists."""
+    if (stored := state.derivations.get(digest)) is not None:
+        return stored
+    producer = maker_of(state, state.models[digest])
+    return describe(state, *producer, digest) if producer is not None else None
 
 
 def maker_of(state: State, model: Model) -> tuple[Work, Job] | None:
-    """The item that made a model, and its job; None when they are deleted, or made nothing here."""
+    """Return the work item and job that produced a model, or None if they were deleted or the model was imported."""
     work = state.work.get(model.work)
     job = state.jobs.get(work.job) if work is not None else None
-    # Another item may have got the id since.
-    made = work is not None and job is not None and any(output.digest == model.digest for output in job.outputs)
-    return (work, job) if made else None  # type: ignore[return-value]
+    # The work item ID may have been reused, so verify that the job produced this model.
+    is_producer = work is not None and job is not None and any(output.digest == model.digest for output in job.outputs)
+    return (work, job) if is_producer else None  # type: ignore[return-value]
 
 
 def describe(state: State, work: Work, job: Job, digest: str = "") -> Derivation:
-    """What a job of an item runs or ran, on which games and machine."""
+    """Build a lineage record of the code, parameters, games and machine that a job uses."""
     template = state.template(work.spec.template)
     params = {**(template.defaults if template is not None else {}), **speeds.params_of(work, job)}
     version = project_versions.run_by(state, job)
@@ -64,22 +64,22 @@ def describe(state: State, work: Work, job: Job, digest: str = "") -> Derivation
         commit=project_versions.commit_of(state, version),
         node=job.peer,
         device=speeds.device_of(state, job.peer, job.gpus, job.claim),
-        cost=costs.total(costs.of_job(state, one) for one in jobs if one is not None),
+        cost=costs.total(costs.of_job(state, step_job) for step_job in jobs if step_job is not None),
         window=_window(state, games) if games else None,
     )
 
 
 def _read(state: State, work: Work) -> tuple[list[Work], list[Artifact]]:
-    """An item with those that made its inputs, and the games that the first of them read."""
+    """Return a work item with the upstream items that produced its inputs, and the games files that they read."""
     steps, games = [work], {}
     for step in steps:
         for file in filter(None, map(state.artifacts.get, step.reads)):
             if file.kind == "games":
                 games[file.digest] = file
                 continue
-            maker = state.jobs.get(file.job) if file.kind != "model" and len(steps) < MAX_STEPS else None
-            if maker is not None and (before := state.work[maker.work]) not in steps:
-                steps.append(before)
+            producer = state.jobs.get(file.job) if file.kind != "model" and len(steps) < MAX_STEPS else None
+            if producer is not None and (upstream_item := state.work[producer.work]) not in steps:
+                steps.append(upstream_item)
     return steps, list(games.values())
 
 
@@ -90,23 +90,23 @@ def _window(state: State, files: list[Artifact]) -> Window:
         games = file.counts.get("games", 0)
         models[file.parent] += games
         versions[file.version or ""] += games
-    made = [file.created_at_ms for file in files]
+    creation_times = [file.created_at_ms for file in files]
     return Window(
         files=len(files),
         games=models.total(),
-        oldest_ms=min(made),
-        newest_ms=max(made),
+        oldest_ms=min(creation_times),
+        newest_ms=max(creation_times),
         models=_sources(models),
         versions=_sources(versions, state),
     )
 
 
 def _sources(games: Counter[str], state: State | None = None) -> tuple[Source, ...]:
-    """Where games come from, most of them first; `state` knows the commits of versions."""
-    ordered = sorted(games.items(), key=lambda one: (-one[1], one[0]))
-    named = tuple(
+    """Return the sources of the games, largest first. If `state` is given, resolve code versions to Git commits."""
+    ordered = sorted(games.items(), key=lambda entry: (-entry[1], entry[0]))
+    listed = tuple(
         Source(name, count, project_versions.commit_of(state, name) if state is not None else "")
         for name, count in ordered[:MAX_SOURCES]
     )
     rest = ordered[MAX_SOURCES:]
-    return (*named, Source(OTHERS, sum(count for _, count in rest))) if rest else named
+    return (*listed, Source(OTHERS, sum(count for _, count in rest))) if rest else listed

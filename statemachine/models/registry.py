@@ -1,10 +1,10 @@
-"""The model registry: candidates, champions, promotion and rollback.
+"""The model registry: candidate models, champions, promotion and rollback.
 
     model      candidate -> champion -> former -> champion (rollback)
-               candidate -> rejected -> champion (a later test, or an operator with a reason)
+               candidate -> rejected -> champion (by a later gauntlet, or by an operator who gives a reason)
 
-A promotion names the champion that the model was tested against and the evidence; it is refused when either differs
-from the rows. From feature level 2 on, a rejected model can be promoted too.
+A promotion specifies its evidence and the champion that the model was tested against. It is refused if either differs
+from the cluster state. From feature level 2 on, a rejected model can also be promoted.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ from statemachine.types import Evidence
 
 
 def model_of(participant: str) -> str:
-    """The model's digest, or an empty text for a baseline."""
+    """Return the digest of a participant's model, or "" for a baseline."""
     digest, at, _ = participant.partition("@")
     return digest if at else ""
 
 
-#: kinds of evidence a promotion may name
+#: The kinds of evidence that can justify a promotion.
 EVIDENCE_KINDS = ("gauntlet", "initial", "operator")
 
 
 def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: bool = False, parent: str = "") -> None:
-    """Register a model as a candidate of its config; the same weights again stay one model.
+    """Register a model as a candidate for its config. Registering identical weights again has no effect.
 
-    `work` is the item that made it, empty for one that was brought from outside.
+    `work` is the ID of the work item that produced the model, or "" for an imported model.
     """
-    old = txn.models.get(digest)
-    if old is not None:
-        if old.config != config and not (work and _accept_from_related_config(txn, old, config)):
-            made = f" by work {work!r}" if work else ""
+    existing = txn.models.get(digest)
+    if existing is not None:
+        if existing.config != config and not (work and _accept_from_related_config(txn, existing, config)):
+            origin = f" from work item {work!r}" if work else ""
             raise Refused(
                 Code.CONFLICT,
-                f"model {digest[:12]} for {config or 'no config'}{made} is a model of {old.config} already; "
-                "give each config weights of its own",
+                f"cannot register model {digest[:12]}{origin} for {config or 'no config'}: it already belongs to "
+                f"{existing.config}; each config needs its own weights",
             )
         return
     totals = totals_of(txn, config)
@@ -68,10 +68,10 @@ def register(txn: Txn, digest: str, config: str, *, work: str = "", initial: boo
 
 
 def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
-    """Accept a job's model that another branch of the same game config has already produced.
+    """Accept a job's model if another branch of the same game config has already produced it.
 
-    A deterministic trainer makes identical weights from the same games. The model keeps its config; a branch that has
-    no champion yet starts from it.
+    A deterministic trainer produces identical weights from the same games. The model stays in its original config, and
+    a branch that has no champion yet starts from it.
     """
     index = txn.state.index
     related = txn.cluster.feature_level >= 4 and index.game_of(model.config) == index.game_of(config)
@@ -82,17 +82,17 @@ def _accept_from_related_config(txn: Txn, model: Model, config: str) -> bool:
 
 
 def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
-    row = _of_config(txn, cmd.model, cmd.config)
+    model = _of_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
-    if row.status is ModelStatus.CHAMPION:
+    if model.status is ModelStatus.CHAMPION:
         return {"model": cmd.model, "repeat": True}
     if champion != cmd.previous:
         raise Refused(
             Code.CONFLICT,
-            f"the champion of {cmd.config} is {champion[:12] or 'nobody'}, not "
-            f"{cmd.previous[:12] or 'nobody'}; test again",
+            f"the champion of {cmd.config} is {champion[:12] or '(none)'}, but the promotion expected "
+            f"{cmd.previous[:12] or '(none)'}; test the model again",
         )
-    _check_status(txn, row)
+    _check_status(txn, model)
     _check_evidence(txn, cmd, champion)
     demote(txn, cmd.config, champion)
     totals = totals_of(txn, cmd.config)
@@ -107,85 +107,93 @@ def promote(txn: Txn, cmd: PromoteModel) -> dict[str, object]:
         previous=champion,
         evidence=cmd.evidence.kind,
         games=str(cmd.evidence.games),
-        generation=str(row.generation),
-        **_overruled(txn, row, cmd),
+        generation=str(model.generation),
+        **_overruled(txn, model, cmd),
     )
     return {"model": cmd.model, "previous": champion}
 
 
-def _check_status(txn: Txn, row: Model) -> None:
-    """Refuse a promotion that the status of the model does not allow."""
-    name = row.digest[:12]
-    if row.status is ModelStatus.FORMER:
-        way = f"ringrift-node models rollback {row.config} {row.digest} --reason WHY"
-        raise Refused(Code.ILLEGAL_TRANSITION, f"model {name} is a former champion; `{way}` puts it back")
+def _check_status(txn: Txn, model: Model) -> None:
+    """Refuse a promotion that the model's status does not allow."""
+    name = model.digest[:12]
+    if model.status is ModelStatus.FORMER:
+        command = f"ringrift-node models rollback {model.config} {model.digest} --reason WHY"
+        raise Refused(Code.ILLEGAL_TRANSITION, f"model {name} is a former champion; run `{command}` to restore it")
     if txn.cluster.feature_level < 2:
-        if row.status is ModelStatus.REJECTED:
+        if model.status is ModelStatus.REJECTED:
             raise Refused(
                 Code.ILLEGAL_TRANSITION,
-                f"model {name} is rejected; only a candidate is promoted below feature level 2, which "
-                "`ringrift-node feature-level 2` begins",
+                f"model {name} was rejected, and promoting a rejected model requires feature level 2; "
+                "run `ringrift-node feature-level 2` first",
             )
-    elif row.digest not in txn.artifacts.rows:
-        # Rejected models and candidates whose test failed lose their files in time.
-        raise Refused(Code.CONFLICT, f"the file of model {name} was forgotten; upload it again first")
+    elif model.digest not in txn.artifacts.rows:
+        # The files of rejected models, and of candidates whose gauntlet failed to run, are eventually deleted.
+        raise Refused(Code.CONFLICT, f"the file of model {name} has been deleted; upload it again first")
 
 
-def _overruled(txn: Txn, row: Model, cmd: PromoteModel) -> dict[str, str]:
-    """Further details of a promotion's event: the reason, and the rejection that it overrules."""
+def _overruled(txn: Txn, model: Model, cmd: PromoteModel) -> dict[str, str]:
+    """Return the extra fields of a promotion event: the reason, and whether the promotion overrules a rejection."""
     if txn.cluster.feature_level < 2:
         return {}
-    return {"reason": cmd.evidence.note, "overruled": row.status if row.status is ModelStatus.REJECTED else ""}
+    return {"reason": cmd.evidence.note, "overruled": model.status if model.status is ModelStatus.REJECTED else ""}
 
 
 def _check_evidence(txn: Txn, cmd: PromoteModel, champion: str) -> None:
     evidence = cmd.evidence
     if evidence.kind not in EVIDENCE_KINDS:
-        raise Refused(Code.INVALID, f"evidence is one of {', '.join(EVIDENCE_KINDS)}, not {evidence.kind!r}")
+        raise Refused(
+            Code.INVALID, f"invalid evidence kind {evidence.kind!r}; expected one of {', '.join(EVIDENCE_KINDS)}"
+        )
     if evidence.kind == "initial":
         if champion:
-            raise Refused(Code.EVIDENCE, f"{cmd.config} has a champion; another needs a gauntlet")
+            raise Refused(Code.EVIDENCE, f"{cmd.config} already has a champion; replacing it requires a gauntlet")
         return
     if evidence.kind == "operator":
         if not evidence.note:
-            raise Refused(Code.EVIDENCE, "an operator's promotion needs a note that says why")
+            raise Refused(Code.EVIDENCE, "a manual promotion requires a note that gives the reason")
         return
     gauntlet = txn.gauntlets.require(evidence.gauntlet)
     spec = gauntlet.spec
     if model_of(spec.opponent) != champion:
         raise Refused(
             Code.EVIDENCE,
-            f"gauntlet {evidence.gauntlet!r} was played against {spec.opponent[:12]}, the champion is "
-            f"{champion[:12] or 'nobody'}; test again",
+            f"gauntlet {evidence.gauntlet!r} was played against {spec.opponent[:12]}, but the current champion is "
+            f"{champion[:12] or '(none)'}; test the model again",
         )
     if gauntlet.status is not GauntletStatus.ACCEPTED or spec.candidate != cmd.model or spec.config != cmd.config:
         raise Refused(
             Code.EVIDENCE,
-            f"gauntlet {evidence.gauntlet!r} is {gauntlet.status} for {spec.candidate[:12]}; "
-            f"it does not accept {cmd.model[:12]}",
+            f"gauntlet {evidence.gauntlet!r} did not accept model {cmd.model[:12]}: it tests "
+            f"{spec.candidate[:12]} and its status is {gauntlet.status}",
         )
     games = games_of(gauntlet.tally)
     if games < spec.floor_games or evidence.games != games:
         raise Refused(
             Code.EVIDENCE,
-            f"the evidence names {evidence.games} games, gauntlet {evidence.gauntlet!r} counted {games} "
-            f"with a floor of {spec.floor_games}",
+            f"the game count in the evidence ({evidence.games}) must equal that of gauntlet {evidence.gauntlet!r} "
+            f"({games}) and be at least {spec.floor_games}",
         )
 
 
 def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
-    row = _of_config(txn, cmd.model, cmd.config)
+    model = _of_config(txn, cmd.model, cmd.config)
     champion = txn.state.index.champions.get(cmd.config, "")
     if champion == cmd.model:
         return {"model": cmd.model, "repeat": True}
     if champion != cmd.previous:
-        raise Refused(Code.CONFLICT, f"the champion of {cmd.config} is {champion[:12]}, not {cmd.previous[:12]}")
-    if row.status is not ModelStatus.FORMER:
         raise Refused(
-            Code.ILLEGAL_TRANSITION, f"model {cmd.model[:12]} is {row.status}; only a former champion returns"
+            Code.CONFLICT,
+            f"the champion of {cmd.config} is {champion[:12]}, but the rollback expected {cmd.previous[:12]}",
+        )
+    if model.status is not ModelStatus.FORMER:
+        raise Refused(
+            Code.ILLEGAL_TRANSITION,
+            f"cannot roll back to model {cmd.model[:12]}: its status is {model.status}; expected a former champion",
         )
     if cmd.model not in txn.artifacts.rows:
-        raise Refused(Code.CONFLICT, f"the file of model {cmd.model[:12]} was forgotten; go back to a later champion")
+        raise Refused(
+            Code.CONFLICT, f"the file of model {cmd.model[:12]} has been deleted; roll back to a more recent champion"
+        )
     demote(txn, cmd.config, champion)
     txn.models.change(cmd.model, status=ModelStatus.CHAMPION, promoted_at_ms=txn.now_ms)
     txn.emit("PromotionRolledBack", cmd.model, config=cmd.config, previous=champion, reason=cmd.reason)
@@ -193,7 +201,7 @@ def rollback(txn: Txn, cmd: RollbackModel) -> dict[str, object]:
 
 
 def record_rating(txn: Txn, cmd: RecordRating) -> bool:
-    """Store the rating of a champion, unless another model became champion during the fit."""
+    """Store a champion's rating, unless another model became champion while the ratings were being fitted."""
     if txn.state.index.champions.get(cmd.config) != cmd.model:
         raise Refused(
             Code.CONFLICT, f"model {cmd.model[:12]} is not the champion of {cmd.config}; fit the ratings again"
@@ -203,74 +211,81 @@ def record_rating(txn: Txn, cmd: RecordRating) -> bool:
 
 
 def refuse(txn: Txn, cmd: RefuseModel) -> bool:
-    """Reject a candidate that did not pass its validation; false when it is no candidate any more."""
-    row = _of_config(txn, cmd.model, cmd.config)
-    if row.status is not ModelStatus.CANDIDATE:
+    """Reject a candidate model that failed its baseline check. Return False if it is no longer a candidate."""
+    model = _of_config(txn, cmd.model, cmd.config)
+    if model.status is not ModelStatus.CANDIDATE:
         return False
     txn.models.change(cmd.model, status=ModelStatus.REJECTED, evidence=Evidence(kind="validation", note=cmd.reason))
-    detail = {"config": row.config, "generation": str(row.generation), "reason": cmd.reason[:256]}
+    detail = {"config": model.config, "generation": str(model.generation), "reason": cmd.reason[:256]}
     txn.emit("CandidateRejected", cmd.model, **detail)
     return True
 
 
 def reject_candidate(txn: Txn, digest: str, evidence: Evidence) -> None:
-    row = txn.models.require(digest)
-    if row.status is ModelStatus.CANDIDATE:
-        kept = {"evidence": evidence} if txn.cluster.feature_level >= TOLD_LEVEL else {}
-        txn.models.change(digest, status=ModelStatus.REJECTED, **kept)
-        why = txn.told(reason=evidence.note, games=str(evidence.games))
-        txn.emit("CandidateRejected", digest, config=row.config, generation=str(row.generation), **why)
+    model = txn.models.require(digest)
+    if model.status is ModelStatus.CANDIDATE:
+        evidence_fields = {"evidence": evidence} if txn.cluster.feature_level >= TOLD_LEVEL else {}
+        txn.models.change(digest, status=ModelStatus.REJECTED, **evidence_fields)
+        event_fields = txn.told(reason=evidence.note, games=str(evidence.games))
+        txn.emit("CandidateRejected", digest, config=model.config, generation=str(model.generation), **event_fields)
 
 
 def note_failed_test(txn: Txn, digest: str, reason: str) -> None:
-    """Record that a candidate's test failed. That is no verdict: it stays a candidate."""
-    row = txn.models.require(digest)
-    if row.status is ModelStatus.CANDIDATE:
-        before = row.failed_tests.count if row.failed_tests else 0
-        txn.models.change(digest, failed_tests=FailedTests(before + 1, txn.now_ms, reason))
-        txn.emit("CandidateNotTested", digest, config=row.config, generation=str(row.generation), reason=reason)
+    """Record that a candidate model's gauntlet failed to run. This is not a verdict, so the model stays a candidate."""
+    model = txn.models.require(digest)
+    if model.status is ModelStatus.CANDIDATE:
+        previous_failures = model.failed_tests.count if model.failed_tests else 0
+        txn.models.change(digest, failed_tests=FailedTests(previous_failures + 1, txn.now_ms, reason))
+        txn.emit("CandidateNotTested", digest, config=model.config, generation=str(model.generation), reason=reason)
 
 
-def failed_tests_of(row: Model) -> FailedTests | None:
-    """The failed tests of a candidate that has no verdict yet, if any."""
-    return row.failed_tests or None if row.status is ModelStatus.CANDIDATE else None
+def failed_tests_of(model: Model) -> FailedTests | None:
+    """Return the record of failed gauntlets for a model that is still a candidate, if any."""
+    return model.failed_tests or None if model.status is ModelStatus.CANDIDATE else None
 
 
-def promoting_test(state: State, row: Model) -> Gauntlet | None:
-    """The test that made a model champion; None for one that no test promoted."""
-    return state.gauntlets.get(row.evidence.gauntlet) if row.promoted_at_ms and row.evidence is not None else None
+def promoting_test(state: State, model: Model) -> Gauntlet | None:
+    """Return the gauntlet that promoted a model, or None if no gauntlet did."""
+    return state.gauntlets.get(model.evidence.gauntlet) if model.promoted_at_ms and model.evidence is not None else None
 
 
-def was_first(row: Model) -> bool:
-    """Whether a model became champion without a test, because its config had none."""
-    return row.evidence is not None and row.evidence.kind == "initial"
+def was_first(model: Model) -> bool:
+    """Return whether a model became champion without a gauntlet, because its config had no champion yet."""
+    return model.evidence is not None and model.evidence.kind == "initial"
 
 
 def deletable_models(state: State, config: str) -> list[Model]:
-    """Models of a config whose files may be deleted, oldest first: the rejected, those that could not be tested, and
-    former champions that are too old for a rollback. None of them is one that somebody keeps, or that plays for a
-    branch."""
+    """Return the models of a config whose files may be deleted.
+
+    Rejected models and candidates that could not be tested come first, followed by former champions that are too old
+    for a rollback. Each group is ordered oldest first. Kept models and models that a running branch uses are excluded.
+    """
     branches = state.index.branches.get(state.index.game_of(config), {}).values()
-    playing = {branch.model for branch in branches if not branch.finished_at_ms}
-    shelf = state.index.models.get(config)
-    rows = [row for _, digest in shelf or () if not (row := state.models[digest]).kept and digest not in playing]
+    used_by_branches = {branch.model for branch in branches if not branch.finished_at_ms}
+    entries = state.index.models.get(config)
+    models = [
+        model
+        for _, digest in entries or ()
+        if not (model := state.models[digest]).kept and digest not in used_by_branches
+    ]
     former = sorted(
-        (row for row in rows if row.status is ModelStatus.FORMER), key=lambda row: (row.promoted_at_ms, row.seq)
+        (model for model in models if model.status is ModelStatus.FORMER),
+        key=lambda model: (model.promoted_at_ms, model.seq),
     )
     return [
-        *(row for row in rows if row.status is ModelStatus.REJECTED or failed_tests_of(row)),
+        *(model for model in models if model.status is ModelStatus.REJECTED or failed_tests_of(model)),
         *former[: -state.retention.former_models],
     ]
 
 
 def demote(txn: Txn, config: str, champion: str) -> None:
-    """Another model takes the place of a config's champion. That of its parent plays on for itself."""
+    """Mark a config's champion as a former champion, unless the model belongs to another config, such as its parent."""
     if champion and txn.models.require(champion).config == config:
         txn.models.change(champion, status=ModelStatus.FORMER)
 
 
 def _of_config(txn: Txn, digest: str, config: str) -> Model:
-    row = txn.models.require(digest)
-    if row.config != config:
-        raise Refused(Code.INVALID, f"model {digest[:12]} plays {row.config}, not {config}")
-    return row
+    model = txn.models.require(digest)
+    if model.config != config:
+        raise Refused(Code.INVALID, f"model {digest[:12]} belongs to config {model.config}, not {config}")
+    return model

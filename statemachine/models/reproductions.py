@@ -1,7 +1,8 @@
-"""Making a model again: with the same version of the code, template, parameters, inputs and seed.
+"""Reproduces a model by training it again with the same code version, template, parameters, inputs and seed.
 
-What that needs is the item that made the model and the files that it read. They are deleted in time, unless somebody
-keeps the model. The training counts for nothing in the loop of its config, and its model is a candidate only if asked.
+This requires the work item that produced the model and that item's input files. Both are eventually deleted unless an
+operator keeps the model. A reproduction does not affect the config's training pipeline, and the resulting model becomes
+a candidate only on request.
 """
 
 from __future__ import annotations
@@ -21,53 +22,58 @@ from statemachine.work import queue as work_queue
 from statemachine.work.window import inputs_of
 
 WORK_TYPE = "reproduction"
-#: files that one sentence names
+#: Maximum number of file names listed in an error message.
 MAX_NAMED = 3
 
 
 def keep(txn: Txn, cmd: KeepModel) -> bool:
-    """Keep a model, its item and the files that this read, or no longer; false when nothing changes."""
+    """Protect a model, its work item and that item's inputs from deletion, or remove the protection.
+
+    Return False if nothing changes.
+    """
     model = txn.models.require(cmd.model)
     if bool(model.kept) == cmd.keep:
         return False
     if cmd.keep and cmd.model not in txn.artifacts.rows:
-        raise Refused(Code.CONFLICT, f"the file of model {cmd.model[:12]} was forgotten; there is nothing to keep")
+        raise Refused(Code.CONFLICT, f"cannot keep model {cmd.model[:12]}: its file has already been deleted")
     txn.models.change(cmd.model, kept=cmd.keep)
-    if (made := maker_of(txn.state, model)) is not None:
-        item, job = made
-        # One item may have made several models.
-        others = Counter(item.kept or ())
+    if (producer := maker_of(txn.state, model)) is not None:
+        item, job = producer
+        # One work item may have produced several models.
+        retained = Counter(item.kept or ())
         needed = Counter((cmd.model, job.version) if job.version else (cmd.model,))
-        txn.work.change(item.work, kept=tuple((others + needed if cmd.keep else others - needed).elements()))
+        txn.work.change(item.work, kept=tuple((retained + needed if cmd.keep else retained - needed).elements()))
     txn.emit("ModelKept" if cmd.keep else "ModelReleased", cmd.model, config=model.config, reason=cmd.reason)
     return True
 
 
 def missing(state: State, model: Model) -> str:
-    """What making a model again needs and is deleted; empty when all is there."""
-    made = maker_of(state, model)
-    if made is None:
-        return f"the item {model.work!r} that made it is deleted" if model.work else "no item of this cluster made it"
-    spec, version = made[0].spec, made[1].version
-    inputs = inputs_of(state.artifacts, made[0])
-    gone = [i.name for i in inputs if i.digest not in state.artifacts]
-    if gone:
-        more = f" and {len(gone) - MAX_NAMED} more" if len(gone) > MAX_NAMED else ""
-        return f"of its {len(inputs)} inputs these are deleted: {', '.join(gone[:MAX_NAMED])}{more}"
+    """Explain why a model cannot be reproduced, or return "" if everything required still exists."""
+    producer = maker_of(state, model)
+    if producer is None:
+        if not model.work:
+            return "it was not produced by a work item in this cluster"
+        return f"the work item {model.work!r} that produced it has been deleted"
+    spec, version = producer[0].spec, producer[1].version
+    inputs = inputs_of(state.artifacts, producer[0])
+    deleted_inputs = [i.name for i in inputs if i.digest not in state.artifacts]
+    if deleted_inputs:
+        more = f" and {len(deleted_inputs) - MAX_NAMED} more" if len(deleted_inputs) > MAX_NAMED else ""
+        return f"inputs have been deleted (out of {len(inputs)}): {', '.join(deleted_inputs[:MAX_NAMED])}{more}"
     if version and project_versions.of_job(state, state.template(spec.template), version) is None:
-        return f"template/{spec.template} no longer has version {version[:12]} of the code"
+        return f"code version {version[:12]} is no longer available for template/{spec.template}"
     return ""
 
 
 def reproduce(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
-    """Queue the training of a model again."""
+    """Queue a work item that repeats a model's training job."""
     model = txn.models.require(cmd.model)
     if reason := missing(txn.state, model):
-        raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be made again: {reason}")
-    made = maker_of(txn.state, model)
-    assert made is not None
-    spec, job = made[0].spec, made[1]
-    again = replace(
+        raise Refused(Code.CONFLICT, f"model {cmd.model[:12]} cannot be reproduced: {reason}")
+    producer = maker_of(txn.state, model)
+    assert producer is not None
+    spec, job = producer[0].spec, producer[1]
+    new_spec = replace(
         spec,
         work=cmd.work,
         work_type=WORK_TYPE,
@@ -76,7 +82,7 @@ def reproduce(txn: Txn, cmd: ReproduceModel) -> dict[str, object]:
         timeout_ms=job.timeout_ms,
         unique="",
     )
-    answer = work_queue.add(txn, again, window=made[0].window)
-    if "repeat" not in answer:
+    response = work_queue.add(txn, new_spec, window=producer[0].window)
+    if "repeat" not in response:
         txn.work.change(cmd.work, reproduces=Reproduces(cmd.model, job.version or "", cmd.candidate))
-    return answer
+    return response
