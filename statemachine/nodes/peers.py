@@ -1,11 +1,11 @@
-"""Transitions of peers: the nodes of the cluster, when each was heard, and what it offers.
+"""State transitions of nodes (`Peer` rows), which record each node's last heartbeat and its resources.
 
-    alive -> suspect -> dead       by the clock, on one timeout table
-    suspect, dead -> alive         by a heartbeat of the present incarnation, or a join
-    any -> dead                    when it leaves
+    alive -> suspect -> dead       after timeouts on the cluster clock
+    suspect, dead -> alive         on a heartbeat from the current incarnation, or on a join
+    any -> dead                    when the node leaves
 
-Only entries of the log change a peer, so all replicas agree on who is alive, and no peer dies while there is no leader
-to move the clock.
+Only Raft log entries change a node's status, so all replicas agree on which nodes are alive. No node is declared dead
+while there is no leader to advance the clock.
 """
 
 from __future__ import annotations
@@ -32,85 +32,91 @@ from statemachine.schema.peers import SSH, Peer, PeerStatus
 from statemachine.state import Txn
 from statemachine.types import GpuDrain
 
-#: drained GPUs of one peer; as many as it may have
+#: Maximum number of drained GPUs per node, equal to the maximum number of GPUs that a node can have.
 MAX_GPU_DRAINS = 64
 
 
 def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
-    """Register a node process, or a newer process of the same node."""
+    """Register a new node, or a newer process (incarnation) of an existing node."""
     if cmd.peer.startswith(STORE):
-        raise Refused(Code.INVALID, f"{cmd.peer!r} is the name of an object store; give the node another --node-id")
-    old = txn.peers.get(cmd.peer)
+        raise Refused(Code.INVALID, f"node ID {cmd.peer!r} is reserved for object stores; use a different --node-id")
+    existing = txn.peers.get(cmd.peer)
     now = txn.now_ms
-    if old is None:
+    if existing is None:
         if len(txn.peers) >= txn.state.limits.peers:
-            raise Refused(Code.LIMIT, f"the cluster holds {len(txn.peers)} peers; remove dead ones first")
+            raise Refused(
+                Code.LIMIT, f"the cluster has reached its node limit (nodes: {len(txn.peers)}); remove dead nodes first"
+            )
     else:
-        _refuse_other_machine(txn, old, cmd)
-        if cmd.incarnation < old.incarnation:
+        _refuse_other_machine(txn, existing, cmd)
+        if cmd.incarnation < existing.incarnation:
             raise Refused(
                 Code.STALE_INCARNATION,
-                f"peer {cmd.peer!r} already joined with incarnation {old.incarnation}, newer than {cmd.incarnation}; "
+                f"node {cmd.peer!r} already joined with incarnation {existing.incarnation}, "
+                f"which is newer than {cmd.incarnation}; "
                 "this process has been replaced and must stop",
             )
-        if cmd.boot_id != old.boot_id:
+        if cmd.boot_id != existing.boot_id:
             for job in txn.state.index.live_jobs_of(cmd.peer):
                 job_lifecycle.lose(txn, txn.jobs.require(job), "the machine was started anew, no process survived")
-    # The digest has them in this order, and of a new peer twice.
-    told: dict[str, Any] = {
+    # The state digest depends on the order of these fields, and on their being written twice for a new node.
+    fields: dict[str, Any] = {
         "incarnation": cmd.incarnation,
         "boot_id": cmd.boot_id,
         "role": cmd.role,
         "address": cmd.address,
         "facts": cmd.facts,
         "status": PeerStatus.ALIVE,
-        "joined_at_ms": now if old is None or old.incarnation != cmd.incarnation else old.joined_at_ms,
+        "joined_at_ms": now if existing is None or existing.incarnation != cmd.incarnation else existing.joined_at_ms,
         "heard_at_ms": now,
     }
-    if old is None:
-        txn.peers.put(cmd.peer, Peer(peer=cmd.peer, **told))
-    txn.peers.change(cmd.peer, **told, wall_joined_at_ms=cmd.at_ms, left="")
-    if old is not None and old.programs:
-        txn.peers.change(cmd.peer, programs={})  # it tells anew what it knows
-    if old is not None and old.idle_gpus:
+    if existing is None:
+        txn.peers.put(cmd.peer, Peer(peer=cmd.peer, **fields))
+    txn.peers.change(cmd.peer, **fields, wall_joined_at_ms=cmd.at_ms, left="")
+    if existing is not None and existing.programs:
+        txn.peers.change(cmd.peer, programs={})  # The node reports its programs again after joining.
+    if existing is not None and existing.idle_gpus:
         txn.peers.change(cmd.peer, idle_gpus=())
-    if old is None or old.incarnation != cmd.incarnation:
+    if existing is None or existing.incarnation != cmd.incarnation:
         gpus = ", ".join(f"{count}x {name}" for name, count in Counter(gpu.name for gpu in cmd.facts.gpus).items())
         txn.emit("PeerJoined", cmd.peer, role=cmd.role, address=cmd.address, **txn.told(gpus=gpus[:200]))
     return {"incarnation": cmd.incarnation, "clock_ms": now}
 
 
-def _refuse_other_machine(txn: Txn, old: Peer, cmd: JoinPeer) -> None:
-    """Keep the name of a live node from another machine. A rebooted machine joins once its old process is suspect."""
-    if old.status is not PeerStatus.ALIVE or old.boot_id == cmd.boot_id:
+def _refuse_other_machine(txn: Txn, existing: Peer, cmd: JoinPeer) -> None:
+    """Refuse a different machine that joins with the ID of a live node.
+
+    A rebooted machine can join once its previous process is marked as suspect.
+    """
+    if existing.status is not PeerStatus.ALIVE or existing.boot_id == cmd.boot_id:
         return
     # Addresses do not identify machines: followers behind NAT all advertise loopback. The reboot of an SSH host is
     # observed by its gateway, so it needs no wait.
-    strict = txn.cluster.feature_level >= 4 and not old.role == cmd.role == SSH
-    fresh = txn.now_ms - old.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
-    if strict or (fresh and old.address != cmd.address):
+    strict = txn.cluster.feature_level >= 4 and not existing.role == cmd.role == SSH
+    fresh = txn.now_ms - existing.heard_at_ms <= 2 * txn.state.timing.heartbeat_ms
+    if strict or (fresh and existing.address != cmd.address):
         raise Refused(
             Code.CONFLICT,
-            f"the name {cmd.peer!r} belongs to a live node at {old.address}; give this node another --node-id",
+            f"node ID {cmd.peer!r} belongs to a live node at {existing.address}; give this node a different --node-id",
         )
 
 
 def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
-    """Record heartbeats; answers with the peers whose heartbeat was refused, and why."""
+    """Record heartbeats. Return the error code for each node whose heartbeat was refused."""
     refused: dict[str, str] = {}
     now = txn.now_ms
     for beat in cmd.beats:
-        row = txn.peers.get(beat.peer)
-        if row is None or row.left:
+        node = txn.peers.get(beat.peer)
+        if node is None or node.left:
             refused[beat.peer] = Code.NOT_FOUND
             continue
-        if row.incarnation != beat.incarnation:
+        if node.incarnation != beat.incarnation:
             refused[beat.peer] = Code.STALE_INCARNATION
             continue
-        if row.status is not PeerStatus.ALIVE:
-            txn.emit("PeerRecovered", beat.peer, was=row.status)
-            quarantine.count_return(txn, row)
-        txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or row.facts)
+        if node.status is not PeerStatus.ALIVE:
+            txn.emit("PeerRecovered", beat.peer, was=node.status)
+            quarantine.count_return(txn, node)
+        txn.peers.change(beat.peer, heard_at_ms=now, status=PeerStatus.ALIVE, facts=beat.facts or node.facts)
         if beat.load is not None:
             txn.peers.change(beat.peer, load=beat.load)
         if beat.programs is not None:
@@ -122,38 +128,40 @@ def heartbeats(txn: Txn, cmd: RecordHeartbeats) -> dict[str, str]:
     return refused
 
 
-def _present(txn: Txn, peer: str, incarnation: int, said: str) -> Peer:
-    """The peer, if it is at this incarnation. Raises Refused."""
-    row = txn.peers.require(peer)
-    if row.incarnation != incarnation:
-        text = f"peer {peer!r} is at incarnation {row.incarnation}, {said} {incarnation}"
+def _present(txn: Txn, peer: str, incarnation: int, request_name: str) -> Peer:
+    """Return the node if `incarnation` is its current incarnation. Otherwise raise Refused."""
+    node = txn.peers.require(peer)
+    if node.incarnation != incarnation:
+        text = (
+            f"node {peer!r} is at incarnation {node.incarnation}, but {request_name} is for incarnation {incarnation}"
+        )
         raise Refused(Code.STALE_INCARNATION, text)
-    return row
+    return node
 
 
 def vouch(txn: Txn, cmd: VouchForPeer) -> bool:
-    row = _present(txn, cmd.peer, cmd.incarnation, "the vouching names")
-    if row.status is not PeerStatus.SUSPECT:
+    node = _present(txn, cmd.peer, cmd.incarnation, "the liveness confirmation")
+    if node.status is not PeerStatus.SUSPECT:
         return False
     txn.peers.change(cmd.peer, vouched_at_ms=txn.now_ms)
     return True
 
 
 def leave(txn: Txn, cmd: LeavePeer) -> bool:
-    """A node leaves: its jobs are lost at once, without waiting for their leases."""
-    row = _present(txn, cmd.peer, cmd.incarnation, "the goodbye is of")
-    if row.left:
+    """Record that a node has left, and mark its jobs as lost without waiting for their leases to expire."""
+    node = _present(txn, cmd.peer, cmd.incarnation, "the leave request")
+    if node.left:
         return True
     reason = cmd.reason or "it ended"
-    for job in txn.state.index.live_jobs_of(row.peer):
+    for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.lose(txn, txn.jobs.require(job), f"its node left: {reason}")
-    txn.peers.change(row.peer, status=PeerStatus.DEAD, left=reason)
-    txn.emit("PeerLeft", row.peer, reason=reason)
+    txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
+    txn.emit("PeerLeft", node.peer, reason=reason)
     return True
 
 
 def drain(txn: Txn, cmd: DrainPeer) -> bool:
-    row = txn.peers.require(cmd.peer)
+    node = txn.peers.require(cmd.peer)
     deadline = txn.now_ms + cmd.deadline_ms if cmd.drain and cmd.deadline_ms else 0
     txn.peers.change(
         cmd.peer,
@@ -161,89 +169,92 @@ def drain(txn: Txn, cmd: DrainPeer) -> bool:
         drain_reason=cmd.reason if cmd.drain else "",
         drain_deadline_ms=deadline,
     )
-    if cmd.drain and not row.draining and txn.cluster.feature_level >= 4:
+    if cmd.drain and not node.draining and txn.cluster.feature_level >= 4:
         txn.peers.change(cmd.peer, drained_at_ms=txn.now_ms)
-    if row.draining != cmd.drain:
+    if node.draining != cmd.drain:
         txn.emit("PeerDrained" if cmd.drain else "PeerUndrained", cmd.peer, reason=cmd.reason)
-    if not cmd.drain and row.held_until_ms:
-        quarantine.release(txn, row, "an operator put it back")
+    if not cmd.drain and node.held_until_ms:
+        quarantine.release(txn, node, "an operator put it back")
     return cmd.drain
 
 
 def drain_gpu(txn: Txn, cmd: DrainGpu) -> bool:
-    """Take one GPU out of placement or put it back. An existing drain that lasts longer stays."""
-    row = txn.peers.require(cmd.peer)
-    old = next((d for d in row.gpu_drains if d.gpu == cmd.gpu), None)
-    others = tuple(d for d in row.gpu_drains if d.gpu != cmd.gpu)
+    """Drain or undrain one GPU. An existing drain is kept if it lasts longer than the requested drain."""
+    node = txn.peers.require(cmd.peer)
+    existing_drain = next((d for d in node.gpu_drains if d.gpu == cmd.gpu), None)
+    other_drains = tuple(d for d in node.gpu_drains if d.gpu != cmd.gpu)
     if not cmd.drain:
-        if old is not None:
-            txn.peers.change(cmd.peer, gpu_drains=others)
+        if existing_drain is not None:
+            txn.peers.change(cmd.peer, gpu_drains=other_drains)
             txn.emit("GpuUndrained", cmd.peer, gpu=cmd.gpu, reason=cmd.reason)
         return False
-    if old is None and cmd.gpu not in {gpu.uuid for gpu in row.facts.gpus}:
-        known = ", ".join(gpu.uuid for gpu in row.facts.gpus) or "none"
-        raise Refused(Code.NOT_FOUND, f"peer {cmd.peer!r} has no GPU {cmd.gpu!r}; its GPUs are {known}")
-    if len(others) >= MAX_GPU_DRAINS:
-        raise Refused(Code.LIMIT, f"peer {cmd.peer!r} has {len(others)} drained GPUs; lift some, or drain the peer")
+    if existing_drain is None and cmd.gpu not in {gpu.uuid for gpu in node.facts.gpus}:
+        gpu_ids = ", ".join(gpu.uuid for gpu in node.facts.gpus) or "none"
+        raise Refused(Code.NOT_FOUND, f"node {cmd.peer!r} has no GPU {cmd.gpu!r}; its GPUs are: {gpu_ids}")
+    if len(other_drains) >= MAX_GPU_DRAINS:
+        raise Refused(
+            Code.LIMIT,
+            f"node {cmd.peer!r} already has {len(other_drains)} drained GPUs; undrain some, or drain the whole node",
+        )
     until = txn.now_ms + cmd.for_ms if cmd.for_ms else 0
-    if old is not None and (not old.until_ms or 0 < until <= old.until_ms):
+    if existing_drain is not None and (not existing_drain.until_ms or 0 < until <= existing_drain.until_ms):
         return True
-    txn.peers.change(cmd.peer, gpu_drains=(*others, GpuDrain(cmd.gpu, cmd.reason, until)))
+    txn.peers.change(cmd.peer, gpu_drains=(*other_drains, GpuDrain(cmd.gpu, cmd.reason, until)))
     txn.emit("GpuDrained", cmd.peer, gpu=cmd.gpu, reason=cmd.reason)
     return True
 
 
 def remove(txn: Txn, cmd: RemovePeer) -> bool:
-    row = txn.peers.require(cmd.peer)
-    if row.status is PeerStatus.ALIVE or not (row.status is PeerStatus.DEAD or row.draining):
-        # A running node would join again with its next heartbeat, and would not be drained.
+    node = txn.peers.require(cmd.peer)
+    if node.status is PeerStatus.ALIVE or not (node.status is PeerStatus.DEAD or node.draining):
+        # A running node would rejoin with its next heartbeat, and would no longer be drained.
         raise Refused(
             Code.ILLEGAL_TRANSITION,
-            f"peer {cmd.peer!r} is {row.status}; drain it and end its process before it is removed",
+            f"node {cmd.peer!r} is {node.status}; drain it and stop its process before removing it",
         )
     if any(voter.node == cmd.peer for voter in txn.state.voters.voters):
         raise Refused(
-            Code.ILLEGAL_TRANSITION, f"peer {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
+            Code.ILLEGAL_TRANSITION, f"node {cmd.peer!r} is a voter; run `ringrift-node voters remove {cmd.peer}` first"
         )
-    tokens.end_node_tokens(txn, row.peer, f"node {row.peer} was removed")
-    _forget(txn, row, cmd.reason or "removed by an operator")
+    tokens.end_node_tokens(txn, node.peer, f"node {node.peer} was removed")
+    _forget(txn, node, cmd.reason or "removed by an operator")
     return True
 
 
-def on_due(txn: Txn, row: Peer) -> None:
-    """Handle the deadline of a peer, one step at a time."""
+def on_due(txn: Txn, node: Peer) -> None:
+    """Handle one of a node's expired deadlines. Any others are handled by later calls."""
     timing = txn.state.timing
     now = txn.now_ms
-    if row.drain_deadline_ms and row.drain_deadline_ms <= now:
-        for job in txn.state.index.live_jobs_of(row.peer):
-            held = txn.jobs.require(job)
-            job_lifecycle.request_stop(txn, held, "the node is being drained")
-        txn.peers.change(row.peer, drain_deadline_ms=0)
+    if node.drain_deadline_ms and node.drain_deadline_ms <= now:
+        for job in txn.state.index.live_jobs_of(node.peer):
+            live_job = txn.jobs.require(job)
+            job_lifecycle.request_stop(txn, live_job, "the node is being drained")
+        txn.peers.change(node.peer, drain_deadline_ms=0)
         return
-    over = [d for d in row.gpu_drains if 0 < d.until_ms <= now]
-    if over:
-        txn.peers.change(row.peer, gpu_drains=tuple(d for d in row.gpu_drains if d not in over))
-        for drain in over:
-            txn.emit("GpuUndrained", row.peer, gpu=drain.gpu, reason="its time is over")
+    expired_drains = [d for d in node.gpu_drains if 0 < d.until_ms <= now]
+    if expired_drains:
+        txn.peers.change(node.peer, gpu_drains=tuple(d for d in node.gpu_drains if d not in expired_drains))
+        for drain in expired_drains:
+            txn.emit("GpuUndrained", node.peer, gpu=drain.gpu, reason="its time is over")
         return
-    if row.held_until_ms and row.held_until_ms <= now:
-        quarantine.release(txn, row, "its time is over")
+    if node.held_until_ms and node.held_until_ms <= now:
+        quarantine.release(txn, node, "its time is over")
         return
-    if row.status is PeerStatus.ALIVE:
-        txn.peers.change(row.peer, status=PeerStatus.SUSPECT)
-        txn.emit("PeerSuspected", row.peer, silent_ms=str(now - row.heard_at_ms))
-    elif row.status is PeerStatus.SUSPECT:
-        txn.peers.change(row.peer, status=PeerStatus.DEAD)
-        txn.emit("PeerDied", row.peer, silent_ms=str(now - row.heard_at_ms), limit=str(timing.dead_after_ms))
+    if node.status is PeerStatus.ALIVE:
+        txn.peers.change(node.peer, status=PeerStatus.SUSPECT)
+        txn.emit("PeerSuspected", node.peer, silent_ms=str(now - node.heard_at_ms))
+    elif node.status is PeerStatus.SUSPECT:
+        txn.peers.change(node.peer, status=PeerStatus.DEAD)
+        txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
     else:
-        _forget(txn, row, "dead for longer than the retention")
+        _forget(txn, node, "dead for longer than the retention")
 
 
-def _forget(txn: Txn, row: Peer, reason: str) -> None:
-    for job in txn.state.index.live_jobs_of(row.peer):
+def _forget(txn: Txn, node: Peer, reason: str) -> None:
+    for job in txn.state.index.live_jobs_of(node.peer):
         job_lifecycle.lose(txn, txn.jobs.require(job), f"its node was removed: {reason}")
-    for held in txn.state.artifacts.values() if row.peer in txn.state.index.held else ():
-        if row.peer in held.holders:
-            artifact_registry.remove_holder(txn, held, row.peer)
-    txn.peers.delete(row.peer)
-    txn.emit("PeerRemoved", row.peer, reason=reason)
+    for artifact in txn.state.artifacts.values() if node.peer in txn.state.index.held else ():
+        if node.peer in artifact.holders:
+            artifact_registry.remove_holder(txn, artifact, node.peer)
+    txn.peers.delete(node.peer)
+    txn.emit("PeerRemoved", node.peer, reason=reason)

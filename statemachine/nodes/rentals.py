@@ -1,4 +1,4 @@
-"""Which rented machines are this cluster's, which of them nobody knows, and of which types no more are rented."""
+"""Identifies this cluster's rented machines, untracked machines, and machine types that are no longer launched."""
 
 from __future__ import annotations
 
@@ -6,28 +6,28 @@ from collections.abc import Collection
 
 from statemachine.settings import Rentals
 
-#: machines of a type that may be awaited, or have failed, before the first one joins
+#: Maximum number of machines of one type that may be starting or have failed before the first one joins.
 TRIALS = 2
-#: how rented machines are called; a cluster's id follows, then digits. Release 0.2.0 has digits alone
+#: Name prefix of rented machines, followed by the cluster ID and digits. Release 0.2.0 omits the cluster ID.
 STEM = "rented-"
 
 
 def stem_of(cluster_id: str) -> str:
-    """How the names of a cluster's rented machines begin."""
+    """Return the name prefix of a cluster's rented machines."""
     return f"{STEM}{cluster_id[:8].strip('-')}-"
 
 
 def may_be_ours(name: str, cluster_id: str) -> bool:
-    """Whether a name is one that this cluster gives or, as release 0.2.0, may have given."""
-    ours = name.startswith(stem_of(cluster_id)) or (name.startswith(STEM) and name.count("-") == 1)
-    return ours and len(name) <= 64 and name.replace("-", "").isalnum() and name.isascii()
+    """Return whether this cluster could have assigned a machine name, in the current or the 0.2.0 format."""
+    has_prefix = name.startswith(stem_of(cluster_id)) or (name.startswith(STEM) and name.count("-") == 1)
+    return has_prefix and len(name) <= 64 and name.replace("-", "").isalnum() and name.isascii()
 
 
 def left_alone(rentals: Rentals) -> list[str]:
-    """Types of which no machine is rented, because no node joined from the last ones."""
+    """Return the machine types that are no longer launched because their most recent machines never joined."""
     return sorted(kind for kind, failures in rentals.failures.items() if failures >= TRIALS)
 
 
 def unknown(rentals: Rentals, machines: Collection[str]) -> list[str]:
-    """Machines that the provider has under this cluster's names, and that are not in the log."""
-    return [name for name, one in rentals.machines.items() if not one.gone and name not in machines]
+    """Return the machines that the provider lists under this cluster's names but that are not in `machines`."""
+    return [name for name, machine in rentals.machines.items() if not machine.gone and name not in machines]
