@@ -1,10 +1,10 @@
-"""Checkpoints: packed files with the progress of an unfinished work item, from which its next attempt continues.
+"""Checkpoints: archives of an unfinished work item's progress, from which its next job resumes.
 
-A checkpoint is an output of the job that saved it. All checkpoints of an item are deleted when the item completes or
-is deleted. A failed or cancelled item keeps them until then, because it may be retried.
+A checkpoint is an output of the job that saved it. All checkpoints of a work item are deleted when the item completes
+or is deleted. A failed or cancelled item keeps its checkpoints until then, because it may be retried.
 
-Below feature level 4 an item has one checkpoint, which the next one replaces. From level 4 on it keeps its last two,
-and also the last two that have left the node that saved them.
+Below feature level 4, an item has one checkpoint, and each new checkpoint replaces it. From level 4 on, an item keeps
+its two newest checkpoints, plus the two newest that have been copied to another node.
 """
 
 from __future__ import annotations
@@ -20,47 +20,47 @@ from statemachine.state import State, Txn
 from statemachine.types import Output
 
 KIND = "checkpoint"
-#: the feature level from which checkpoints are replicated while their job runs
+#: From this feature level on, checkpoints are replicated while their job is running.
 REPLICATION_LEVEL = 4
-#: how many checkpoints an item keeps from that level on
+#: Number of checkpoints that a work item keeps from `REPLICATION_LEVEL` on.
 KEPT = 2
 
 
 def latest(state: State, work: Work) -> Output | None:
-    """Return the checkpoint that an unfinished item's next attempt should have; None when it has none."""
+    """Return the checkpoint from which an unfinished work item's next job should resume, or None."""
     return next((output for _, output in _outputs(state, work) if output.digest in state.artifacts), None)
 
 
 def kept(state: State, work: Work) -> list[Artifact]:
     """Return the artifact rows of an unfinished item's checkpoints, newest first."""
     rows = ((job, state.artifacts.get(output.digest)) for job, output in _outputs(state, work))
-    return [row for job, row in rows if row is not None and row.job == job.job]
+    return [artifact for job, artifact in rows if artifact is not None and artifact.job == job.job]
 
 
-def is_managed(state: State, row: Artifact) -> bool:
-    """Tell whether this module deletes a file. A result or an upload of kind `checkpoint` is an ordinary file."""
-    job = state.jobs.get(row.job)
-    if row.kind != KIND or job is None or job.fence != row.fence:
+def is_managed(state: State, artifact: Artifact) -> bool:
+    """Return whether this module may delete an artifact. Final results and uploads of kind `checkpoint` are exempt."""
+    job = state.jobs.get(artifact.job)
+    if artifact.kind != KIND or job is None or job.fence != artifact.fence:
         return False
     return state.work[job.work].status is not WorkStatus.COMPLETED
 
 
-def is_replicated(state: State, row: Artifact) -> bool:
-    """Tell whether a checkpoint has a trusted copy outside the node that saved it."""
-    origin = state.jobs[row.job].peer
-    return any(holder != origin and holder not in row.doubted for holder in row.holders)
+def is_replicated(state: State, artifact: Artifact) -> bool:
+    """Return whether a checkpoint has a trusted copy outside the node that saved it."""
+    origin = state.jobs[artifact.job].peer
+    return any(holder != origin and holder not in artifact.doubted for holder in artifact.holders)
 
 
 def upload_targets(state: State, digest: str) -> list[Peer]:
-    """Return the nodes to upload a checkpoint to, best first; none when one of them has it or no copy is wanted.
+    """Return the nodes to upload a checkpoint to, best first. The list is empty if no further copy is needed.
 
-    Storage nodes come first, then voters. The job's own node never counts, even if it is a storage node, and neither
-    does the gateway of an SSH host, which has the host's address.
+    Storage nodes come first, then voters. The job's own node is excluded, even if it is a storage node. The gateway of
+    an SSH host is also excluded, because it has the same address as the host.
     """
-    row, rules = state.artifacts.get(digest), state.artifact_rules
-    if row is None or not is_managed(state, row) or not rules.wanted(KIND):
+    artifact, rules = state.artifacts.get(digest), state.artifact_rules
+    if artifact is None or not is_managed(state, artifact) or not rules.wanted(KIND):
         return []
-    job = state.jobs[row.job]
+    job = state.jobs[artifact.job]
     origin = state.peers.get(job.peer)
     targets = [
         peer
@@ -70,7 +70,7 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
         and not (peer.draining or peer.facts.not_ready)
         and peer.address not in ("", origin.address if origin else "")
     ]
-    if any(peer.peer in row.holders and peer.peer not in row.doubted for peer in targets):
+    if any(peer.peer in artifact.holders and peer.peer not in artifact.doubted for peer in targets):
         return []
     return sorted(
         targets,
@@ -78,27 +78,27 @@ def upload_targets(state: State, digest: str) -> list[Peer]:
     )
 
 
-def prune(txn: Txn, row: Artifact) -> None:
+def prune(txn: Txn, artifact: Artifact) -> None:
     """Delete the checkpoints that a new or newly copied checkpoint makes unnecessary."""
-    if txn.cluster.feature_level < REPLICATION_LEVEL or not is_managed(txn.state, row):
+    if txn.cluster.feature_level < REPLICATION_LEVEL or not is_managed(txn.state, artifact):
         return
-    rows = kept(txn.state, txn.work.require(txn.jobs.require(row.job).work))
-    replicated = [older.digest for older in rows if is_replicated(txn.state, older)][:KEPT]
-    for older in rows[KEPT:]:
+    retained = kept(txn.state, txn.work.require(txn.jobs.require(artifact.job).work))
+    replicated = [older.digest for older in retained if is_replicated(txn.state, older)][:KEPT]
+    for older in retained[KEPT:]:
         if older.digest not in replicated:
             txn.artifacts.delete(older.digest)
 
 
 def drop(txn: Txn, work: Work) -> None:
-    """Delete the artifact rows of an item's checkpoints. The rows of ended jobs stay as they are."""
+    """Delete the artifact rows of a work item's checkpoints. The rows of finished jobs are not changed."""
     if work.grants == 1 and (job := txn.jobs.get(work.job)) is not None and not job.outputs:
-        return  # the usual case for every completed job, and much cheaper to check
-    for row in kept(txn.state, work):
-        txn.artifacts.delete(row.digest)
+        return  # Fast path for the common case: a single job that saved no checkpoint.
+    for artifact in kept(txn.state, work):
+        txn.artifacts.delete(artifact.digest)
 
 
 def _outputs(state: State, work: Work) -> Iterator[tuple[Job, Output]]:
-    """Yield the checkpoints that the jobs of an item list, newest first, including deleted ones."""
+    """Yield the checkpoints listed by a work item's jobs, newest first, including deleted checkpoints."""
     per_job = None if state.cluster.feature_level >= REPLICATION_LEVEL else 1
     jobs = (state.jobs.get(f"{work.work}.{number}") for number in range(work.grants, 0, -1))
     for job in filter(None, jobs):

@@ -1,7 +1,7 @@
-"""The rules that decide whether a work item may run now, and whether a peer may run it.
+"""The rules that decide whether a work item can run now, and whether a given node can run it.
 
-The state machine refuses placements that break them, the placement policy filters by them, and `why` shows them, so
-all three always agree. Each rule answers with a reason code and a sentence.
+The state machine refuses placements that violate these rules, the scheduler filters by them, and the `why` command
+displays them, so all three always agree. Each rule returns a reason code and a message.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.settings import Limits
 from statemachine.types import Needs
 
-#: an item of one of these types runs at most once at a time per config
+#: Work types of which only one item per config may run at a time.
 EXCLUSIVE_TYPES = frozenset({"training", "initial"})
-#: a job of one of these types shares its GPUs with nobody, whatever VRAM it reserves
+#: Work types whose jobs have exclusive use of their GPUs, regardless of how much VRAM they reserve.
 WHOLE_GPU_TYPES = frozenset({"training"})
-#: a host without an agent that has this label is there for tournaments
+#: The label that reserves an SSH host for tournaments.
 TOURNAMENT = "tournament"
 
 
 class Obstacle(Struct, frozen=True):
-    """A reason code that can be counted, and the sentence for people."""
+    """A reason that a work item cannot run: a code for aggregation, and a human-readable message."""
 
     code: str
     detail: str
@@ -34,41 +34,45 @@ class Obstacle(Struct, frozen=True):
 def item_obstacle(
     work: Work, now_ms: int, get_work: Callable[[str], Work | None], live: Callable[[str, str], int]
 ) -> Obstacle | None:
-    """What keeps a pending item from running anywhere. `live` counts the jobs of a type and config."""
+    """Return the reason that a pending item cannot run on any node, if any. `live` counts jobs by type and config."""
     spec = work.spec
     if work.ready_at_ms > now_ms:
-        wait = (work.ready_at_ms - now_ms + 999) // 1000
-        return Obstacle("backoff", f"it waits {wait} s before its next attempt; the last one said: {work.reason}")
+        wait_s = (work.ready_at_ms - now_ms + 999) // 1000
+        return Obstacle("backoff", f"the next attempt is delayed for {wait_s} s; last error: {work.reason}")
     for name in spec.depends_on:
-        other = get_work(name)
-        if other is None:
-            return Obstacle("dependency_missing", f"it depends on {name!r}, which is not known")
-        if other.status is not WorkStatus.COMPLETED:
-            return Obstacle("dependency", f"it depends on {name!r}, which is {other.status}")
+        dependency = get_work(name)
+        if dependency is None:
+            return Obstacle("dependency_missing", f"it depends on {name!r}, which does not exist")
+        if dependency.status is not WorkStatus.COMPLETED:
+            return Obstacle("dependency", f"it depends on {name!r}, which is {dependency.status}")
     if spec.work_type in EXCLUSIVE_TYPES and live(spec.work_type, spec.config):
-        return Obstacle("exclusive", f"another {spec.work_type} of {spec.config or 'no config'} runs already")
+        return Obstacle(
+            "exclusive", f"another {spec.work_type} job for {spec.config or 'no config'} is already running"
+        )
     return None
 
 
 def input_obstacle(work: Work, unserved: Callable[[str], bool]) -> Obstacle | None:
-    """What keeps an agent from starting an item that could run: an input that is known and `unserved`, so that no
-    reachable node can deliver it. Claims are not refused for it, since a worker may have files of its own."""
-    for needed in work.spec.inputs:
-        if unserved(needed.digest):
-            text = f"its input {needed.name!r} is the file {needed.digest[:12]}, which no live node holds"
-            return Obstacle("input_unserved", f"{text}; bring a holder back, or cancel the item")
-    if lost := next(filter(unserved, work.window or ()), ""):
-        text = f"its window has the file {lost[:12]}, which no live node holds"
-        return Obstacle("input_unserved", f"{text}; bring a holder back, or cancel the item")
+    """Return an obstacle if one of an item's inputs is registered but no reachable node can serve it.
+
+    This applies only to agents. Claims are not refused, because an external worker may have its own copy of the file.
+    """
+    for required_input in work.spec.inputs:
+        if unserved(required_input.digest):
+            text = f"no live node has its input {required_input.name!r} (artifact {required_input.digest[:12]})"
+            return Obstacle("input_unserved", f"{text}; restore a node that has the file, or cancel the item")
+    if unavailable := next(filter(unserved, work.window or ()), ""):
+        text = f"artifact {unavailable[:12]} in its training window is not available on any live node"
+        return Obstacle("input_unserved", f"{text}; restore a node that has the file, or cancel the item")
     return None
 
 
 def peer_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
 ) -> Obstacle | None:
-    """What keeps a peer from taking something of this type and needs beside the jobs it holds.
+    """Return the reason that a node cannot run a job with these requirements in addition to its `held` jobs, if any.
 
-    `lacked` are the programs that it needs and some peer lacks.
+    `lacked` lists the programs that the job needs and that are missing on at least one node.
     """
     facts = peer.facts
     if peer.left:
@@ -76,38 +80,38 @@ def peer_obstacle(
     if peer.status is not PeerStatus.ALIVE:
         return Obstacle(f"peer_{peer.status}", f"{peer.peer} is {peer.status}")
     if peer.draining:
-        return Obstacle("draining", f"{peer.peer} is being drained: {peer.drain_reason or 'by an operator'}")
+        return Obstacle("draining", f"{peer.peer} is being drained: {peer.drain_reason or 'requested by an operator'}")
     if peer.held_until_ms:
-        return Obstacle("held", f"{peer.peer} is held back for a while: {peer.held_reason}")
+        return Obstacle("held", f"{peer.peer} is temporarily quarantined: {peer.held_reason}")
     if facts.not_ready:
-        return Obstacle("not_ready", f"{peer.peer} takes no work: {facts.not_ready}")
+        return Obstacle("not_ready", f"{peer.peer} is not accepting jobs: {facts.not_ready}")
     if needs.peers and peer.peer not in needs.peers:
         return Obstacle("not_chosen", f"{peer.peer} is not in the list of allowed nodes: {', '.join(needs.peers)}")
     missing = [label for label in needs.labels if label not in facts.labels]
     if missing:
-        return Obstacle("label", f"{peer.peer} has no label {', '.join(missing)}")
+        return Obstacle("label", f"{peer.peer} lacks required labels: {', '.join(missing)}")
     for name in lacked:
-        if why := peer.lacking.get(name):
-            return Obstacle("program", f"{peer.peer} cannot run its program: {why}")
+        if reason := peer.lacking.get(name):
+            return Obstacle("program", f"{peer.peer} cannot run the item's program: {reason}")
     jobs = [job for job in held if job.actual in LIVE_JOB]
     if len(jobs) >= limits.jobs_per_peer:
-        return Obstacle("job_cap", f"{peer.peer} runs {len(jobs)} jobs, its cap")
+        return Obstacle("job_cap", f"{peer.peer} has reached its job limit (running: {len(jobs)})")
     slots = sum(job.needs.cpu_slots for job in jobs if not job.needs.gpus)
     if not needs.gpus and slots + needs.cpu_slots > facts.cpu_slots:
-        wanted = f", {needs.cpu_slots} are needed" if needs.cpu_slots > 1 else ""
-        return Obstacle("slots", f"{peer.peer} uses {slots} of {facts.cpu_slots} CPU slots{wanted}")
+        required = f", and the item needs {needs.cpu_slots}" if needs.cpu_slots > 1 else ""
+        return Obstacle("slots", f"{peer.peer} is using {slots} of {facts.cpu_slots} CPU slots{required}")
     ram = sum(job.needs.ram_bytes for job in jobs)
     if needs.ram_bytes and ram + needs.ram_bytes > facts.ram_bytes:
         text = f"{peer.peer} has {_gib(ram)} of {_gib(facts.ram_bytes)} GiB of RAM reserved"
-        return Obstacle("ram", f"{text}, {_gib(needs.ram_bytes)} are needed")
+        return Obstacle("ram", f"{text}, and the item needs {_gib(needs.ram_bytes)} GiB")
     disk = sum(job.needs.disk_bytes for job in jobs)
     if needs.disk_bytes and disk + needs.disk_bytes > facts.disk_free_bytes:
-        text = f"{peer.peer} has {_gib(disk)} of {_gib(facts.disk_free_bytes)} free GiB of disk reserved"
-        return Obstacle("disk", f"{text}, {_gib(needs.disk_bytes)} are needed")
+        text = f"{peer.peer} has {_gib(disk)} of {_gib(facts.disk_free_bytes)} GiB of free disk space reserved"
+        return Obstacle("disk", f"{text}, and the item needs {_gib(needs.disk_bytes)} GiB")
     if needs.gpus:
         free = free_gpus(peer, work_type, needs, jobs, limits)
         if len(free) < needs.gpus:
-            text = f"{peer.peer} has {len(free)} free GPUs that fit, {needs.gpus} are needed"
+            text = f"{peer.peer} has too few suitable GPUs ({len(free)} free, {needs.gpus} needed)"
             return Obstacle("gpu", text + _out_of_service(peer))
     return None
 
@@ -115,29 +119,29 @@ def peer_obstacle(
 def placement_obstacle(
     peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits, lacked: Collection[str] = ()
 ) -> Obstacle | None:
-    """What keeps placement from giving a peer something of this type and needs.
+    """Return the reason that the scheduler will not place a job with these requirements on a node, if any.
 
-    Besides `peer_obstacle`: a host for tournaments gets other work only when the item names the host or asks for such
-    hosts by label, and several GPUs are no MIG instances. The state machine does not refuse that.
+    This adds two rules to `peer_obstacle`, neither of which the state machine enforces. A tournament host gets other
+    work only if the item selects it by name or by label. A multi-GPU job cannot use MIG instances.
     """
-    kept = peer.role == SSH and TOURNAMENT in peer.facts.labels
-    if kept and peer.peer not in needs.peers and not {SSH, TOURNAMENT}.intersection(needs.labels):
-        text = f"{peer.peer} is there for tournaments, by its label; name it in `peers` to run something else on it"
+    is_tournament_host = peer.role == SSH and TOURNAMENT in peer.facts.labels
+    if is_tournament_host and peer.peer not in needs.peers and not {SSH, TOURNAMENT}.intersection(needs.labels):
+        text = f"{peer.peer} is reserved for tournaments by its label; list it in `peers` to run other work on it"
         return Obstacle("tournament_host", text)
     jobs = list(held)
     obstacle = peer_obstacle(peer, work_type, needs, jobs, limits, lacked)
     if obstacle is None and needs.gpus > 1:
-        whole = len(placeable_gpus(peer, work_type, needs, jobs, limits))
-        if whole < needs.gpus:
-            text = f"{peer.peer} has {whole} free whole GPUs that fit, {needs.gpus} are needed"
-            return Obstacle("gpu", f"{text}; of several MIG instances a program sees one")
+        whole_gpus = len(placeable_gpus(peer, work_type, needs, jobs, limits))
+        if whole_gpus < needs.gpus:
+            text = f"{peer.peer} has too few suitable whole GPUs ({whole_gpus} free, {needs.gpus} needed)"
+            return Obstacle("gpu", f"{text}; a program can use only one MIG instance")
     return obstacle
 
 
 def allows_worker(needs: Needs, worker: str, peer: Peer | None) -> bool:
-    """Whether an item may be claimed by a worker: on a node that it names, with the labels that it asks for.
+    """Return whether an external worker satisfies a work item's node and label constraints.
 
-    `peer` is the node of the worker's name, None when there is none. The worker checks all other needs itself.
+    `peer` is the node with the same name as the worker, or None. The worker checks all other requirements itself.
     """
     if needs.peers and worker not in needs.peers:
         return False
@@ -145,38 +149,42 @@ def allows_worker(needs: Needs, worker: str, peer: Peer | None) -> bool:
 
 
 def needs_whole_gpu(work_type: str, needs: Needs) -> bool:
-    """Whether a job needs its GPUs alone: a training always, another job when it reserves no VRAM."""
+    """Return whether a job needs exclusive GPUs, which is true for training jobs and jobs that reserve no VRAM."""
     return work_type in WHOLE_GPU_TYPES or not needs.vram_bytes
 
 
 def free_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits) -> list[str]:
-    """UUIDs of GPUs in service with room for a job of this type and needs, most free memory first.
+    """Return the UUIDs of usable GPUs with capacity for a job with these requirements, most free memory first.
 
-    Memory of programs outside the cluster is not free, and a GPU with such programs is never given as a whole.
+    Memory used by processes outside the cluster is not free, and a GPU with such processes is never assigned
+    exclusively.
     """
     reserved: dict[str, int] = {}
     sharers: dict[str, int] = {}
     for job in held:
-        taken = 2**62 if needs_whole_gpu(job.work_type, job.needs) else job.needs.vram_bytes
+        reserved_bytes = 2**62 if needs_whole_gpu(job.work_type, job.needs) else job.needs.vram_bytes
         for uuid in job.gpus:
-            reserved[uuid] = reserved.get(uuid, 0) + taken
+            reserved[uuid] = reserved.get(uuid, 0) + reserved_bytes
             sharers[uuid] = sharers.get(uuid, 0) + 1
     drained = {drain.gpu for drain in peer.gpu_drains}
-    whole = needs_whole_gpu(work_type, needs)
-    fits = []
+    exclusive = needs_whole_gpu(work_type, needs)
+    candidates = []
     for gpu in peer.facts.gpus:
-        shared = sharers.get(gpu.uuid, 0)
-        if gpu.fault or gpu.uuid in drained or shared >= limits.jobs_per_gpu:
+        job_count = sharers.get(gpu.uuid, 0)
+        if gpu.fault or gpu.uuid in drained or job_count >= limits.jobs_per_gpu:
             continue
-        free = gpu.memory_bytes - gpu.foreign_bytes - reserved.get(gpu.uuid, 0)
-        if free <= 0 or free < needs.vram_bytes or (whole and (shared or gpu.foreign_bytes)):
+        free_bytes = gpu.memory_bytes - gpu.foreign_bytes - reserved.get(gpu.uuid, 0)
+        if free_bytes <= 0 or free_bytes < needs.vram_bytes or (exclusive and (job_count or gpu.foreign_bytes)):
             continue
-        fits.append((-free, gpu.uuid))
-    return [uuid for _, uuid in sorted(fits)]
+        candidates.append((-free_bytes, gpu.uuid))
+    return [uuid for _, uuid in sorted(candidates)]
 
 
 def placeable_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job], limits: Limits) -> list[str]:
-    """The free GPUs from which placement chooses: CUDA shows a program one MIG instance, however many it is given."""
+    """Return the free GPUs that the scheduler may choose from.
+
+    MIG instances are excluded for multi-GPU jobs, because CUDA exposes only one MIG instance to a process.
+    """
     free = free_gpus(peer, work_type, needs, held, limits)
     if needs.gpus < 2:
         return free
@@ -185,12 +193,12 @@ def placeable_gpus(peer: Peer, work_type: str, needs: Needs, held: Iterable[Job]
 
 
 def _gib(count: int) -> str:
-    whole, rest = divmod((10 * count + 2**29) >> 30, 10)
-    return f"{whole}.{rest}"
+    whole, tenths = divmod((10 * count + 2**29) >> 30, 10)
+    return f"{whole}.{tenths}"
 
 
 def _out_of_service(peer: Peer) -> str:
-    """Why GPUs of this peer are out of service; empty when none is."""
-    out = {drain.gpu: f"drained: {drain.reason or 'by an operator'}" for drain in peer.gpu_drains}
-    out |= {gpu.uuid: gpu.fault for gpu in peer.facts.gpus if gpu.fault}
-    return "".join(f"; {uuid} is out ({reason})" for uuid, reason in sorted(out.items())[:3])
+    """Return a message suffix that explains why a node's GPUs are out of service, or "" if none are."""
+    reasons = {drain.gpu: f"drained: {drain.reason or 'requested by an operator'}" for drain in peer.gpu_drains}
+    reasons |= {gpu.uuid: gpu.fault for gpu in peer.facts.gpus if gpu.fault}
+    return "".join(f"; {uuid} is out of service ({reason})" for uuid, reason in sorted(reasons.items())[:3])

@@ -1,10 +1,12 @@
-"""Versions of a project: packed copies of its code that travel to the nodes, and the one that new jobs run.
+"""Code versions: archives of a project's code that are distributed to the nodes.
 
-The setting project/NAME lists them. A template that names the project has the selected version at {tree}.
-Each job keeps the version that was selected when it was granted, so that a change touches nothing that runs.
+The setting project/NAME lists the versions and selects the one that new jobs run. In a template that names the project,
+{tree} is the directory of the selected version. Each job keeps the version that was selected when it was assigned, so
+changing the selection does not affect running jobs.
 
-A template may name a directory of the nodes instead. Then the job's metric `COMMIT` has what git had checked out there
-when the job started: the full commit, followed by `DIRTY` where files differed from it. It is absent without git.
+A template may instead name a directory on the nodes. The job's `COMMIT` metric then holds the full Git commit that was
+checked out there when the job started, followed by `DIRTY` if there were uncommitted changes. The metric is absent if
+the directory does not use Git.
 """
 
 from __future__ import annotations
@@ -23,49 +25,49 @@ if TYPE_CHECKING:
     from statemachine.state import State
 
 
-#: modules with programs that come with a node
+#: Module prefix of the built-in workloads.
 BUILT_IN = "executors.workloads."
-#: the kind of the artifacts that are packed versions
+#: Artifact kind of code version archives.
 PROJECT = "project"
-#: versions that a project lists; more only where more are in use
+#: Maximum number of versions that a project lists. It is exceeded only if more versions are in use.
 LISTED = 20
 
 
 def with_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
-    """A project with one more version, which new jobs run. The oldest go when there are many, but none that is used."""
-    others = [one for one in project.versions if one.digest != version.digest]
-    spare = [one for one in others if one.digest not in {project.selected, *used}]
-    gone = spare[: max(len(others) + 1 - LISTED, 0)]
-    kept = (*(one for one in others if one not in gone), version)
-    return replace(project.choose(version.digest), versions=kept)
+    """Return the project with `version` added and selected. The oldest unused versions beyond `LISTED` are dropped."""
+    others = [entry for entry in project.versions if entry.digest != version.digest]
+    unused = [entry for entry in others if entry.digest not in {project.selected, *used}]
+    dropped = unused[: max(len(others) + 1 - LISTED, 0)]
+    retained = (*(entry for entry in others if entry not in dropped), version)
+    return replace(project.choose(version.digest), versions=retained)
 
 
 def in_use(state: State) -> set[str]:
     """Return the versions of live jobs and of running or recently finished branches, and the files of kept models."""
     jobs = (state.jobs[name] for names in state.index.live_jobs.values() for name in names)
-    # A finished branch can be taken over for as long as retention keeps its files.
+    # A finished branch can be taken over until its retention period expires and its files are deleted.
     since_ms = state.now_ms - state.retention.work_ms
-    branches = {row.spec.version for row in state.branches.values() if not 0 < row.finished_at_ms < since_ms}
+    branches = {branch.spec.version for branch in state.branches.values() if not 0 < branch.finished_at_ms < since_ms}
     return {job.version for job in jobs if job.version} | branches - {""} | state.index.kept.keys()
 
 
 def is_listed(state: State, digest: str) -> bool:
-    """Whether a project can select this version."""
+    """Return whether any project lists this code version."""
     return any(project.find(digest) is not None for project in state.projects().values())
 
 
 def selected_for(state: State, template: Template | None, config: str) -> str | UnsetType:
-    """The version that a new job of a template runs: that of its branch, else the one for all."""
+    """Return the code version for a new job: the branch's version if it has one, otherwise the selected version."""
     project = state.project(template.project) if template is not None and template.project else None
     if project is None:
         return UNSET
     branch = state.branches.get(config)
-    own = project.find(branch.spec.version) if branch is not None else None
-    return own.digest if own is not None else project.selected
+    branch_version = project.find(branch.spec.version) if branch is not None else None
+    return branch_version.digest if branch_version is not None else project.selected
 
 
 def lacked_of(state: State, template: str, config: str = "") -> tuple[str, ...]:
-    """What jobs of a config need and some node lacks: their template, or the version of its project that they run."""
+    """Return the job template and code version that a config's jobs need, limited to those that some node lacks."""
     lacking = state.index.lacking
     if not lacking:
         return ()
@@ -74,26 +76,26 @@ def lacked_of(state: State, template: str, config: str = "") -> tuple[str, ...]:
 
 
 def of_job(state: State, template: Template | None, digest: str | UnsetType) -> ProjectVersion | None:
-    """What is known of the version that a job runs."""
+    """Return the project's record of the code version that a job runs, if any."""
     project = state.project(template.project) if template is not None and template.project else None
     return project.find(digest) if project is not None and digest else None
 
 
 def run_by(state: State, job: Job) -> str:
-    """The code that a job ran: the digest of a packed version, else the commit of the node's files.
+    """Identify the code that a job ran: the digest of a code version, or else the Git commit on the node.
 
-    Programs that come with a node are those of its release. Empty where nobody knows.
+    Built-in workloads are identified by the node's release. Return "" if the code is unknown.
     """
-    if found := job.version or job.metrics.get(COMMIT, "")[:MAX_COMMIT]:
-        return found
+    if version := job.version or job.metrics.get(COMMIT, "")[:MAX_COMMIT]:
+        return version
     template, peer = state.template(state.work[job.work].spec.template), state.peers.get(job.peer)
     built_in = template is not None and any(word.startswith(BUILT_IN) for word in template.argv)
     return f"release {peer.facts.release}" if built_in and peer is not None else ""
 
 
 def commit_of(state: State, version: str) -> str:
-    """What git calls a version that `run_by` answered; empty for files without git."""
+    """Return the Git revision of a version returned by `run_by`, or "" if the code does not use Git."""
     for project in state.projects().values():
-        if (found := project.find(version)) is not None:
-            return found.revision()
+        if (entry := project.find(version)) is not None:
+            return entry.revision()
     return version

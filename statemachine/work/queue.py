@@ -1,10 +1,10 @@
-"""Transitions of work items, and the queue.
+"""The work queue and the state transitions of work items.
 
 pending -> claimed -> running -> completed
 pending -> cancelled | expired
-claimed, running -> pending      the attempt failed and another one is left, see `retries`
-claimed, running -> failed       none is left, see `retries`
-failed, cancelled, expired -> pending    by an operator's retry
+claimed, running -> pending              the job failed and attempts remain (see `retries`)
+claimed, running -> failed               no attempts remain (see `retries`)
+failed, cancelled, expired -> pending    an operator retried the item
 """
 
 from __future__ import annotations
@@ -28,57 +28,59 @@ from statemachine.work import window as work_window
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, allows_worker, free_gpus, item_obstacle, peer_obstacle
 from statemachine.work.window import inputs_of
 
-#: pending items of one type and config that a claim checks, from the front of the queue
+#: Maximum number of pending items that a claim examines at the front of each (work type, config) queue.
 CLAIM_SCAN = 512
-#: a worker that has not asked for items for so long takes none any more, unless it still works on one
+#: An external worker is considered inactive after this long without a claim, unless it is still running a job.
 HEARD_MS = 600_000
-#: workers whose last claims are remembered
+#: Maximum number of external workers whose most recent claim is remembered.
 HEARD_WORKERS = 1024
 
 
-#: looking a member up on its class costs a Python call
+#: Aliases for speed: each lookup of an enum member on its class costs a Python call.
 _PENDING, _CLAIMED, _COMPLETED = WorkStatus.PENDING, WorkStatus.CLAIMED, WorkStatus.COMPLETED
 _RUN, _GRANTED = Desired.RUN, Actual.PENDING
 
 
-def check_transition(row: Work, to: WorkStatus) -> None:
-    if (row.status, to) not in WORK_TRANSITIONS:
-        raise Refused(Code.ILLEGAL_TRANSITION, f"work {row.work!r} is {row.status} and cannot become {to}")
+def check_transition(item: Work, to: WorkStatus) -> None:
+    if (item.status, to) not in WORK_TRANSITIONS:
+        raise Refused(Code.ILLEGAL_TRANSITION, f"work item {item.work!r} is {item.status} and cannot become {to}")
 
 
 def _other_content(work: str) -> Refused:
-    return Refused(Code.CONFLICT, f"work {work!r} exists with other content; choose another id")
+    return Refused(Code.CONFLICT, f"work item {work!r} already exists with different content; choose another ID")
 
 
 def add(
     txn: Txn, cmd: AddWork, takes: tuple[Take, ...] | UnsetType = UNSET, window: tuple[str, ...] | UnsetType = UNSET
 ) -> dict[str, object]:
-    """Queue an item; the same item under the same id is not queued twice."""
-    old = txn.work.get(cmd.work)
-    if old is not None:
-        if replace(old.spec, at_ms=0) == replace(cmd, at_ms=0):
-            return {"work": cmd.work, "status": old.status, "repeat": True}
+    """Queue a work item. Adding an identical item with the same ID has no effect."""
+    existing = txn.work.get(cmd.work)
+    if existing is not None:
+        if replace(existing.spec, at_ms=0) == replace(cmd, at_ms=0):
+            return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _other_content(cmd.work)
     if not (is_name(cmd.work) and is_name(cmd.work_type)):
         raise Refused(
             Code.INVALID,
-            f"work {cmd.work!r} of type {cmd.work_type!r}: both begin with a letter or digit and hold letters, digits "
-            "and ._:@/+- only",
+            f"invalid work ID {cmd.work!r} or type {cmd.work_type!r}: both must start with a letter or digit and "
+            "contain only letters, digits and ._:@/+-",
         )
     state = txn.state
     group = state.index.group(cmd.work_type, cmd.config)
     if group is not None and group.counts[_PENDING] >= state.limits.pending_per_class:
         raise Refused(
             Code.LIMIT,
-            f"{group.counts[_PENDING]} items of {cmd.work_type} {cmd.config} are pending, the limit of their class; "
-            "add more when some are done, or raise limits.pending_per_class",
+            f"the queue for {cmd.work_type} {cmd.config} is full (pending items: {group.counts[_PENDING]}); "
+            "wait for some items to finish, or raise limits.pending_per_class",
         )
     if cmd.unique and (holder := state.index.unique.get(cmd.unique)):
-        raise Refused(Code.CONFLICT, f"work {holder!r} already holds the unique name {cmd.unique!r}")
+        raise Refused(Code.CONFLICT, f"work item {holder!r} already has the unique name {cmd.unique!r}")
     if cmd.template and state.template(cmd.template) is None:
-        raise Refused(Code.INVALID, f"no setting template/{cmd.template} exists; add it or name another template")
+        raise Refused(
+            Code.INVALID, f"setting template/{cmd.template} does not exist; add it or specify another template"
+        )
     if cmd.work in cmd.depends_on:
-        raise Refused(Code.INVALID, f"work {cmd.work!r} depends on itself")
+        raise Refused(Code.INVALID, f"work item {cmd.work!r} cannot depend on itself")
     if cmd.depends_on:
         refuse_hopeless(txn, cmd)
     now = txn.now_ms
@@ -100,7 +102,7 @@ def add(
 
 
 def _spec_of(cmd: AddWork) -> AddWork:
-    """Return a later version of the command as the plain AddWork that a row stores."""
+    """Convert a newer version of the command to the plain `AddWork` that is stored in the row."""
     return AddWork(*(getattr(cmd, name) for name in AddWork.__struct_fields__))
 
 
@@ -108,141 +110,149 @@ def add_with_window(txn: Txn, cmd: AddWork3) -> dict[str, object]:
     """Queue an item that reads the current training window of its config."""
     window = tuple(file.digest for file in work_window.window(txn.state, cmd.config, cmd.window_games, there=True))
     if not window:
-        raise Refused(Code.CONFLICT, f"work {cmd.work!r} reads games of {cmd.config}, but no live node holds any")
+        raise Refused(Code.CONFLICT, f"work item {cmd.work!r} needs games of {cmd.config}, but no live node has any")
     return add(txn, _spec_of(cmd), window=window)
 
 
 def add_chained(txn: Txn, cmd: AddWork2) -> dict[str, object]:
-    """Queue an item that takes files from items it depends on."""
+    """Queue a work item that uses the outputs of its dependencies as inputs."""
     names = {take.name for take in cmd.takes}
     if len(names | {i.name for i in cmd.inputs}) < len(cmd.takes) + len(cmd.inputs):
-        raise Refused(Code.INVALID, f"work {cmd.work!r} has two inputs of one name")
-    if unnamed := {take.work for take in cmd.takes}.difference(cmd.depends_on):
-        raise Refused(Code.INVALID, f"work {cmd.work!r} takes a file of {min(unnamed)!r} and does not depend on it")
-    asked = _spec_of(cmd)
-    old = txn.work.get(cmd.work)
-    if old is not None:
-        given = tuple(i for i in old.spec.inputs if i.name not in names)
-        if old.takes == cmd.takes and replace(old.spec, inputs=given, at_ms=0) == replace(asked, at_ms=0):
-            return {"work": cmd.work, "status": old.status, "repeat": True}
+        raise Refused(Code.INVALID, f"work item {cmd.work!r} has two inputs with the same name")
+    if undeclared := {take.work for take in cmd.takes}.difference(cmd.depends_on):
+        raise Refused(
+            Code.INVALID,
+            f"work item {cmd.work!r} uses an output of {min(undeclared)!r} but does not list it in depends_on",
+        )
+    spec = _spec_of(cmd)
+    existing = txn.work.get(cmd.work)
+    if existing is not None:
+        explicit_inputs = tuple(i for i in existing.spec.inputs if i.name not in names)
+        if existing.takes == cmd.takes and replace(existing.spec, inputs=explicit_inputs, at_ms=0) == replace(
+            spec, at_ms=0
+        ):
+            return {"work": cmd.work, "status": existing.status, "repeat": True}
         raise _other_content(cmd.work)
-    answer = add(txn, asked, cmd.takes)
-    if missing := take_outputs(txn, txn.work.require(cmd.work)):
-        raise Refused(Code.INVALID, missing)
-    return answer
+    response = add(txn, spec, cmd.takes)
+    if error := take_outputs(txn, txn.work.require(cmd.work)):
+        raise Refused(Code.INVALID, error)
+    return response
 
 
-def take_outputs(txn: Txn, row: Work) -> str:
-    """Make inputs of what an item takes from items that have completed; answers what one of them did not make."""
-    inputs = row.spec.inputs
+def take_outputs(txn: Txn, item: Work) -> str:
+    """Add the outputs of completed dependencies to an item's inputs. Return an error if one is missing, or else ""."""
+    inputs = item.spec.inputs
     names = {i.name for i in inputs}
-    for take in row.takes or ():
-        maker = txn.work.get(take.work)
-        if take.name in names or maker is None or maker.status is not _COMPLETED:
+    for take in item.takes or ():
+        producer = txn.work.get(take.work)
+        if take.name in names or producer is None or producer.status is not _COMPLETED:
             continue
-        made = txn.jobs.require(maker.job).outputs
-        fits = [output.digest for output in made if take.output in ("", output.path, output.kind)]
-        if not fits:
-            there = ", ".join(output.path for output in made[:10]) or "nothing"
-            return f"{take.work!r} made no {take.output or 'file'}, which {row.work!r} takes; it made {there}"
-        inputs = (*inputs, Input(take.name, fits[0]))
-    if inputs is not row.spec.inputs:
-        txn.work.change(row.work, spec=replace(row.spec, inputs=inputs))
+        outputs = txn.jobs.require(producer.job).outputs
+        matching = [output.digest for output in outputs if take.output in ("", output.path, output.kind)]
+        if not matching:
+            output_paths = ", ".join(output.path for output in outputs[:10]) or "nothing"
+            return f"{take.work!r} made no {take.output or 'file'}, which {item.work!r} takes; it made {output_paths}"
+        inputs = (*inputs, Input(take.name, matching[0]))
+    if inputs is not item.spec.inputs:
+        txn.work.change(item.work, spec=replace(item.spec, inputs=inputs))
     return ""
 
 
-def hand_over(txn: Txn, maker: str) -> None:
-    """An item has completed: those that take its files get them, or are cancelled when it did not make them."""
-    if maker not in txn.state.index.dependents:
+def hand_over(txn: Txn, producer: str) -> None:
+    """Pass a completed item's outputs to its dependents, and cancel those that need an output that is missing."""
+    if producer not in txn.state.index.dependents:
         return
-    for row in waiting_for(txn, maker):
-        if missing := take_outputs(txn, row):
-            cancel(txn, CancelWork(row.work, missing[:256]))
+    for dependent in waiting_for(txn, producer):
+        if error := take_outputs(txn, dependent):
+            cancel(txn, CancelWork(dependent.work, error[:256]))
 
 
-def waiting_for(txn: Txn, maker: str) -> Iterator[Work]:
-    """The pending items that depend on one."""
-    names: Iterable[str] = txn.state.index.dependents.get(maker, ())
+def waiting_for(txn: Txn, dependency: str) -> Iterator[Work]:
+    """Return the pending work items that depend on the given item."""
+    names: Iterable[str] = txn.state.index.dependents.get(dependency, ())
     if txn.cluster.feature_level >= DEPENDENTS_LEVEL:
-        # The index lists an item anew when it is retried, and a replica that came from a snapshot does not know that.
+        # Sort for determinism: a retry moves an item to the end of the index, but snapshots do not preserve that order.
         names = sorted(names, key=lambda name: txn.work.require(name).seq)
-    return (row for name in names if (row := txn.work.require(name)).status is _PENDING)
+    return (item for name in names if (item := txn.work.require(name)).status is _PENDING)
 
 
-def end_dependents(txn: Txn, ended: Work) -> None:
-    """An item has ended without a result: what waits for it, directly or through others, is cancelled."""
+def end_dependents(txn: Txn, item: Work) -> None:
+    """Cancel all direct and indirect dependents of a work item that finished without a result."""
     if txn.cluster.feature_level < DEPENDENTS_LEVEL:
         return
-    reason = f"it waited for {ended.work!r}, which is {ended.status}: {ended.reason}"[:1024]
-    names = [ended.work]
+    reason = f"it waited for {item.work!r}, which is {item.status}: {item.reason}"[:1024]
+    names = [item.work]
     for name in names:
-        for row in waiting_for(txn, name):
-            _cancel(txn, row, reason)
-            names.append(row.work)
+        for dependent in waiting_for(txn, name):
+            _cancel(txn, dependent, reason)
+            names.append(dependent.work)
 
 
 def refuse_hopeless(txn: Txn, spec: AddWork) -> None:
-    """Refuse an item that depends on one that does not exist, or that has ended without a result."""
+    """Refuse a work item if one of its dependencies does not exist or has finished without a result."""
     for name in spec.depends_on if txn.cluster.feature_level >= DEPENDENTS_LEVEL else ():
-        other = txn.work.get(name)
-        if other is None:
+        dependency = txn.work.get(name)
+        if dependency is None:
             raise Refused(
                 Code.INVALID,
-                f"work {spec.work!r} depends on {name!r}, which does not exist; add that first, or leave it out if it "
-                "completed so long ago that it is no longer kept",
+                f"work item {spec.work!r} depends on {name!r}, which does not exist; add the dependency first, or omit "
+                "it if it has already completed and been deleted",
             )
-        if other.status not in OPEN_WORK and other.status is not _COMPLETED:
+        if dependency.status not in OPEN_WORK and dependency.status is not _COMPLETED:
             raise Refused(
                 Code.INVALID,
-                f"work {spec.work!r} depends on {name!r}, which is {other.status}; retry that first ({other.reason})",
+                f"work item {spec.work!r} depends on {name!r}, which is {dependency.status}; "
+                f"retry the dependency first ({dependency.reason})",
             )
 
 
 def claim(txn: Txn, cmd: ClaimWork) -> list[dict[str, object]]:
-    """Bind the best pending items to a worker that runs them itself and renews their leases.
+    """Assign the most urgent pending items to an external worker, which runs them and renews their leases.
 
-    A repeat of the claim id answers with the same jobs.
+    Repeating a claim ID returns the same jobs.
     """
-    heard = txn.state.heard_claims
-    heard.pop(cmd.peer, None)
-    heard[cmd.peer] = txn.now_ms, cmd
-    if len(heard) > HEARD_WORKERS:
-        del heard[next(iter(heard))]
-    earlier = txn.state.index.claims.get(cmd.claim)
-    if earlier:
-        rows = [txn.jobs.require(job) for job in earlier]
-        if rows[0].peer != cmd.peer:
-            raise Refused(Code.CONFLICT, f"claim {cmd.claim!r} is one of {rows[0].peer!r}; choose another id")
-        return [claim_answer(txn.state, job, txn.work.require(job.work)) for job in rows]
+    recent_claims = txn.state.heard_claims
+    recent_claims.pop(cmd.peer, None)
+    recent_claims[cmd.peer] = txn.now_ms, cmd
+    if len(recent_claims) > HEARD_WORKERS:
+        del recent_claims[next(iter(recent_claims))]
+    claimed_job_ids = txn.state.index.claims.get(cmd.claim)
+    if claimed_job_ids:
+        jobs = [txn.jobs.require(job) for job in claimed_job_ids]
+        if jobs[0].peer != cmd.peer:
+            raise Refused(
+                Code.CONFLICT, f"claim ID {cmd.claim!r} is already used by {jobs[0].peer!r}; choose another ID"
+            )
+        return [claim_answer(txn.state, job, txn.work.require(job.work)) for job in jobs]
     if txn.cluster.paused:
-        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'by an operator'}")
+        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
     peer = txn.peers.get(cmd.peer)
     if peer is not None and peer.draining:
-        raise Refused(Code.INELIGIBLE, f"peer {cmd.peer!r} is being drained and takes no work")
+        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is being drained and is not accepting jobs")
     if peer is not None and peer.held_until_ms:
-        raise Refused(Code.INELIGIBLE, f"peer {cmd.peer!r} is held back for a while: {peer.held_reason}")
-    answer: list[dict[str, object]] = []
+        raise Refused(Code.INELIGIBLE, f"node {cmd.peer!r} is temporarily quarantined: {peer.held_reason}")
+    response: list[dict[str, object]] = []
     exclusive: set[tuple[str, str]] = set()
     for _, _, name in _queued(txn, cmd):
-        row = txn.work.rows[name]
-        if item_obstacle(row, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
+        item = txn.work.rows[name]
+        if item_obstacle(item, txn.now_ms, txn.work.get, txn.state.index.live) is not None:
             continue
-        spec = row.spec
+        spec = item.spec
         if (spec.needs is not None or spec.template) and not allows_worker(txn.state.needs_of(spec), cmd.peer, peer):
             continue
         if spec.work_type in EXCLUSIVE_TYPES:
             if (spec.work_type, spec.config) in exclusive:
                 continue
             exclusive.add((spec.work_type, spec.config))
-        job = grant(txn, row, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
-        answer.append(claim_answer(txn.state, job, row))
-        if len(answer) >= cmd.limit:
+        job = grant(txn, item, peer=cmd.peer, incarnation=0, claim=cmd.claim, gpus=(), placed="claimed")
+        response.append(claim_answer(txn.state, job, item))
+        if len(response) >= cmd.limit:
             break
-    return answer
+    return response
 
 
 def taken_by_workers(state: State, work_type: str, config: str) -> bool:
-    """Whether a worker asked for such items lately, or works on what it got."""
+    """Return whether an external worker that claims this work type and config is recently active or running a job."""
     since = state.now_ms - HEARD_MS
     return any(
         work_type in (cmd.work_types or (work_type,))
@@ -253,7 +263,7 @@ def taken_by_workers(state: State, work_type: str, config: str) -> bool:
 
 
 def _queued(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
-    """Places of the pending items that fit the claim, best first over all asked types and configs."""
+    """Return the queue entries that match a claim, most urgent first across all requested work types and configs."""
     classes = txn.state.index.classes
     queues = [
         islice(configs[config].queue, CLAIM_SCAN)
@@ -265,77 +275,79 @@ def _queued(txn: Txn, cmd: ClaimWork) -> Iterator[tuple[int, int, str]]:
     return queues[0] if len(queues) == 1 else merge(*queues)
 
 
-def claim_answer(state: State, job: Job, row: Work) -> dict[str, object]:
-    """What a claiming worker is told about its job."""
-    spec = row.spec
+def claim_answer(state: State, job: Job, item: Work) -> dict[str, object]:
+    """Build the job description that is returned to the external worker that claimed the job."""
+    spec = item.spec
     return {
         "job": job.job,
         "fence": job.fence,
         "work": spec.work,
         "work_type": spec.work_type,
         "config": spec.config,
-        "params": speeds.params_of(row, job),
-        "inputs": {i.name: i.digest for i in inputs_of(state.artifacts, row)} if spec.inputs or row.window else {},
-        "attempt": row.attempts + 1,
+        "params": speeds.params_of(item, job),
+        "inputs": {i.name: i.digest for i in inputs_of(state.artifacts, item)} if spec.inputs or item.window else {},
+        "attempt": item.attempts + 1,
         "lease_ms": job.lease_ms,
         "timeout_ms": job.timeout_ms,
     }
 
 
 def place(txn: Txn, cmd: PlaceWork) -> dict[str, object]:
-    """Bind one pending item to a peer whose agent will run it, if the rules still hold."""
-    row = txn.work.require(cmd.work)
-    check_transition(row, WorkStatus.CLAIMED)
+    """Assign a pending work item to a node's agent, if the placement is still valid."""
+    item = txn.work.require(cmd.work)
+    check_transition(item, WorkStatus.CLAIMED)
     if txn.cluster.paused:
-        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'by an operator'}")
+        raise Refused(Code.PAUSED, f"the cluster is paused: {txn.cluster.pause_reason or 'requested by an operator'}")
     peer = txn.peers.require(cmd.peer)
     if peer.incarnation != cmd.incarnation:
         raise Refused(
             Code.STALE_INCARNATION,
-            f"peer {cmd.peer!r} is at incarnation {peer.incarnation}, the placement saw {cmd.incarnation}",
+            f"node {cmd.peer!r} is at incarnation {peer.incarnation}, but the placement is for "
+            f"incarnation {cmd.incarnation}",
         )
-    if not row.spec.template:
+    if not item.spec.template:
         raise Refused(
             Code.INELIGIBLE,
-            f"work {cmd.work!r} names no template, so no agent can start it; a worker may claim it, or add it "
-            "again with a template",
+            f"work item {cmd.work!r} has no template, so no agent can start it; claim it from an external worker, "
+            "or add it again with a template",
         )
     state = txn.state
-    needs = state.needs_of(row.spec)
-    held = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
-    obstacle = item_obstacle(row, txn.now_ms, txn.work.get, state.index.live) or peer_obstacle(
+    needs = state.needs_of(item.spec)
+    live_jobs = [txn.jobs.require(j) for j in state.index.live_jobs_of(cmd.peer)]
+    obstacle = item_obstacle(item, txn.now_ms, txn.work.get, state.index.live) or peer_obstacle(
         peer,
-        row.spec.work_type,
+        item.spec.work_type,
         needs,
-        held,
+        live_jobs,
         state.limits,
-        project_versions.lacked_of(state, row.spec.template, row.spec.config),
+        project_versions.lacked_of(state, item.spec.template, item.spec.config),
     )
     if obstacle is not None:
-        raise Refused(Code.INELIGIBLE, f"work {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
-    needed = needs.gpus
-    free = free_gpus(peer, row.spec.work_type, needs, held, state.limits) if needed else []
-    if len(cmd.gpus) != needed or len(set(cmd.gpus)) != needed or not set(free).issuperset(cmd.gpus):
+        raise Refused(Code.INELIGIBLE, f"work item {cmd.work!r} cannot run on {cmd.peer!r}: {obstacle.detail}")
+    gpu_count = needs.gpus
+    free = free_gpus(peer, item.spec.work_type, needs, live_jobs, state.limits) if gpu_count else []
+    if len(cmd.gpus) != gpu_count or len(set(cmd.gpus)) != gpu_count or not set(free).issuperset(cmd.gpus):
         raise Refused(
             Code.INVALID,
-            f"work {cmd.work!r} needs {needed} GPUs, free on {cmd.peer!r} are {free}, the placement names "
-            f"{list(cmd.gpus)}",
+            f"invalid GPU assignment {list(cmd.gpus)} for work item {cmd.work!r}: "
+            f"expected {gpu_count} of the GPUs that "
+            f"are free on {cmd.peer!r}, which are {free}",
         )
-    job = grant(txn, row, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason)
+    job = grant(txn, item, peer=cmd.peer, incarnation=cmd.incarnation, claim="", gpus=cmd.gpus, placed=cmd.reason)
     return {"job": job.job, "fence": job.fence}
 
 
-def grant(txn: Txn, row: Work, *, peer: str, incarnation: int, claim: str, gpus: tuple[str, ...], placed: str) -> Job:
-    """Make the item's next job, under a fence nobody held before."""
-    spec = row.spec
+def grant(txn: Txn, item: Work, *, peer: str, incarnation: int, claim: str, gpus: tuple[str, ...], placed: str) -> Job:
+    """Create a work item's next job, with a fencing token that has never been used."""
+    spec = item.spec
     timing = txn.state.timing
     now = txn.now_ms
-    name = f"{spec.work}.{row.grants + 1}"
+    name = f"{spec.work}.{item.grants + 1}"
     sharers = speeds.sharers(txn, peer, gpus)
     games: int | UnsetType = UNSET
     if "games" in spec.params:
         games = speeds.games_for(txn, spec, speeds.device_of(txn.state, peer, gpus, claim), sharers)
-    version: str | UnsetType = row.reproduces.version if row.reproduces else ""
+    version: str | UnsetType = item.reproduces.version if item.reproduces else ""
     if not version:
         template = txn.state.template(spec.template)
         version = project_versions.selected_for(txn.state, template, spec.config) if template is not None else UNSET
@@ -362,53 +374,58 @@ def grant(txn: Txn, row: Work, *, peer: str, incarnation: int, claim: str, gpus:
         version=version,
     )
     txn.jobs.put(name, job)
-    txn.work.change(spec.work, status=_CLAIMED, job=name, grants=row.grants + 1)
+    txn.work.change(spec.work, status=_CLAIMED, job=name, grants=item.grants + 1)
     txn.emit("WorkClaimed", spec.work, job=name, peer=peer, **txn.subject(spec))
     return job
 
 
 def cancel(txn: Txn, cmd: CancelWork) -> str:
-    """Cancel an item; its live job is told to stop, and its result does not count."""
-    row = txn.work.require(cmd.work)
-    if row.status is WorkStatus.CANCELLED:
-        return row.status
-    live = row.status in LIVE_WORK
-    check_transition(row, WorkStatus.CANCELLED)
+    """Cancel a work item. Its live job, if any, is asked to stop, and the job's result is discarded."""
+    item = txn.work.require(cmd.work)
+    if item.status is WorkStatus.CANCELLED:
+        return item.status
+    live = item.status in LIVE_WORK
+    check_transition(item, WorkStatus.CANCELLED)
     reason = cmd.reason or "cancelled"
     if live:
-        job = txn.jobs.require(row.job)
+        job = txn.jobs.require(item.job)
         txn.jobs.change(job.job, desired=Desired.STOP, reason=reason)
-    end_dependents(txn, _cancel(txn, row, reason))
+    end_dependents(txn, _cancel(txn, item, reason))
     return WorkStatus.CANCELLED
 
 
-def _cancel(txn: Txn, row: Work, reason: str) -> Work:
-    ended = txn.work.change(row.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason)
-    txn.emit("WorkCancelled", row.work, reason=reason, **txn.subject(row.spec))
-    return ended
+def _cancel(txn: Txn, item: Work, reason: str) -> Work:
+    cancelled_item = txn.work.change(item.work, status=WorkStatus.CANCELLED, finished_at_ms=txn.now_ms, reason=reason)
+    txn.emit("WorkCancelled", item.work, reason=reason, **txn.subject(item.spec))
+    return cancelled_item
 
 
 def retry(txn: Txn, cmd: RetryWork) -> str:
-    row = txn.work.require(cmd.work)
-    if row.status is WorkStatus.PENDING:
-        return row.status
-    if row.status in LIVE_WORK or row.status is WorkStatus.COMPLETED:
-        raise Refused(Code.ILLEGAL_TRANSITION, f"work {cmd.work!r} is {row.status}; only ended items are retried")
-    spec = row.spec
-    last = txn.jobs.get(row.job)
-    if last is not None and last.actual in LIVE_JOB:
-        raise Refused(Code.CONFLICT, f"job {last.job!r} is still stopping on {last.peer!r}; retry when it has ended")
+    item = txn.work.require(cmd.work)
+    if item.status is WorkStatus.PENDING:
+        return item.status
+    if item.status in LIVE_WORK or item.status is WorkStatus.COMPLETED:
+        raise Refused(
+            Code.ILLEGAL_TRANSITION,
+            f"work item {cmd.work!r} is {item.status}; only failed, cancelled or expired items can be retried",
+        )
+    spec = item.spec
+    last_job = txn.jobs.get(item.job)
+    if last_job is not None and last_job.actual in LIVE_JOB:
+        raise Refused(
+            Code.CONFLICT, f"job {last_job.job!r} is still stopping on {last_job.peer!r}; retry after it has stopped"
+        )
     if spec.unique and (holder := txn.state.index.unique.get(spec.unique)):
-        raise Refused(Code.CONFLICT, f"work {holder!r} holds the unique name {spec.unique!r} now")
+        raise Refused(Code.CONFLICT, f"work item {holder!r} now has the unique name {spec.unique!r}")
     refuse_hopeless(txn, spec)
-    if missing := take_outputs(txn, row):
-        raise Refused(Code.INVALID, missing)
+    if error := take_outputs(txn, item):
+        raise Refused(Code.INVALID, error)
     now = txn.now_ms
     txn.work.change(
-        row.work,
+        item.work,
         status=WorkStatus.PENDING,
         attempts=0,
-        grants_before=row.grants,
+        grants_before=item.grants,
         job="",
         ready_at_ms=now,
         expires_at_ms=now + spec.ttl_ms if spec.ttl_ms else 0,
@@ -417,21 +434,21 @@ def retry(txn: Txn, cmd: RetryWork) -> str:
         reason=cmd.reason,
         error_class="",
     )
-    txn.emit("WorkRetried", row.work, reason=cmd.reason, **txn.subject(row.spec))
+    txn.emit("WorkRetried", item.work, reason=cmd.reason, **txn.subject(item.spec))
     return WorkStatus.PENDING
 
 
-def on_due(txn: Txn, row: Work) -> None:
-    """Expire an item that waited too long, or delete one whose retention is over, with its jobs."""
-    if row.status is WorkStatus.PENDING:
-        waited = txn.now_ms - row.created_at_ms
-        reason = f"it waited {waited} ms, its time to live was {row.spec.ttl_ms} ms"
-        ended = txn.work.change(row.work, status=WorkStatus.EXPIRED, finished_at_ms=txn.now_ms, reason=reason)
-        txn.emit("WorkExpired", row.work, **txn.subject(row.spec))
-        end_dependents(txn, ended)
+def on_due(txn: Txn, item: Work) -> None:
+    """Expire a pending item whose TTL has passed, or delete a finished item and its jobs after the retention period."""
+    if item.status is WorkStatus.PENDING:
+        waited_ms = txn.now_ms - item.created_at_ms
+        reason = f"it waited {waited_ms} ms, its time to live was {item.spec.ttl_ms} ms"
+        expired_item = txn.work.change(item.work, status=WorkStatus.EXPIRED, finished_at_ms=txn.now_ms, reason=reason)
+        txn.emit("WorkExpired", item.work, **txn.subject(item.spec))
+        end_dependents(txn, expired_item)
         return
-    if row.status is not WorkStatus.COMPLETED:
-        checkpoints.drop(txn, row)
-    for number in range(1, row.grants + 1):
-        txn.jobs.delete(f"{row.work}.{number}")
-    txn.work.delete(row.work)
+    if item.status is not WorkStatus.COMPLETED:
+        checkpoints.drop(txn, item)
+    for number in range(1, item.grants + 1):
+        txn.jobs.delete(f"{item.work}.{number}")
+    txn.work.delete(item.work)
