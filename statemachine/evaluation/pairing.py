@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 Pair = tuple[str, str]
 
 
-def renewed(pairs: Sequence[Pair], met: Callable[[str, str], bool]) -> list[Pair]:
+def renewed(pairs: Sequence[Pair], have_played: Callable[[str, str], bool]) -> list[Pair]:
     """Return the pairs with opponents reassigned to minimize the number of rematches."""
     players = [player for pair in pairs for player in pair]
-    matching = _Matching(players, met)
+    matching = _Matching(players, have_played)
     for a, b in pairs:
-        if not met(a, b):
+        if not have_played(a, b):
             matching.pair(a, b)
     partners = matching.partners
     for player in players:

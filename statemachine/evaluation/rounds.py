@@ -71,11 +71,11 @@ def read_swiss(record: Record) -> PlanReading:
 
 def _draw(record: Record, number: int, previous_meetings: list[Meeting]) -> list[Pair]:
     """Return the pairings for round `number`, avoiding rematches where possible."""
-    met = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
-    pairs = _pair(record.table(previous_meetings), met)
-    if not any(met[frozenset(pair)] for pair in pairs):
+    pair_counts = Counter(frozenset((meeting.a, meeting.b)) for meeting in previous_meetings)
+    pairs = _pair(record.table(previous_meetings), pair_counts)
+    if not any(pair_counts[frozenset(pair)] for pair in pairs):
         return pairs
-    improved_pairs = renewed(pairs, lambda a, b: a == b or met[frozenset((a, b))] > 0)
+    improved_pairs = renewed(pairs, lambda a, b: a == b or pair_counts[frozenset((a, b))] > 0)
     replaced_matches = (
         (f"{number}.{table}", *pair) for table, pair in enumerate(pairs, 1) if pair not in improved_pairs
     )
@@ -83,11 +83,13 @@ def _draw(record: Record, number: int, previous_meetings: list[Meeting]) -> list
     return pairs if any(record.sums(*match) is not None for match in replaced_matches) else improved_pairs
 
 
-def _pair(table: tuple[Line, ...], met: Counter[frozenset[str | None]]) -> list[Pair]:
+def _pair(table: tuple[Line, ...], pair_counts: Counter[frozenset[str | None]]) -> list[Pair]:
     """Pair players with similar scores. Any bye goes to the lowest-ranked of the players with the fewest byes."""
     bye_player = NOBODY
     if len(table) % 2:
-        bye_player = min((line.player for line in reversed(table)), key=lambda player: met[frozenset((player, NOBODY))])
+        bye_player = min(
+            (line.player for line in reversed(table)), key=lambda player: pair_counts[frozenset((player, NOBODY))]
+        )
     pairs: list[Pair] = []
     remaining: list[str] = []
     for _, lines in groupby(table, lambda line: line.points):
@@ -97,7 +99,7 @@ def _pair(table: tuple[Line, ...], met: Counter[frozenset[str | None]]) -> list[
         upper, remaining = remaining[: len(remaining) // 2], remaining[len(remaining) // 2 :]
         unpaired = []
         for a in upper:
-            b = next((b for b in remaining if not met[frozenset((a, b))]), NOBODY)
+            b = next((b for b in remaining if not pair_counts[frozenset((a, b))]), NOBODY)
             if b:
                 remaining.remove(b)
                 pairs.append((a, b))
@@ -106,17 +108,17 @@ def _pair(table: tuple[Line, ...], met: Counter[frozenset[str | None]]) -> list[
         remaining = unpaired + remaining
     pairs += zip(remaining[::2], remaining[1::2], strict=True)
     for place, (a, b) in enumerate(pairs):
-        if met[frozenset((a, b))]:
-            _change_partners(pairs, place, met)
+        if pair_counts[frozenset((a, b))]:
+            _change_partners(pairs, place, pair_counts)
     return [*pairs, (bye_player, NOBODY)] if bye_player else pairs
 
 
-def _change_partners(pairs: list[Pair], place: int, met: Counter[frozenset[str | None]]) -> None:
+def _change_partners(pairs: list[Pair], place: int, pair_counts: Counter[frozenset[str | None]]) -> None:
     """Resolve a rematch by swapping opponents with the nearest pair for which the swap causes no rematch, if any."""
     a, b = pairs[place]
     for other in sorted(range(len(pairs)), key=lambda other: abs(other - place)):
         c, d = pairs[other]
         for first_pair, second_pair in (((a, c), (b, d)), ((a, d), (b, c))):
-            if other != place and not met[frozenset(first_pair)] and not met[frozenset(second_pair)]:
+            if other != place and not pair_counts[frozenset(first_pair)] and not pair_counts[frozenset(second_pair)]:
                 pairs[place], pairs[other] = first_pair, second_pair
                 return

@@ -35,12 +35,12 @@ class Untested(NamedTuple):
     reason: str
 
 
-def untested(state: State, config: str, most: int) -> Iterator[Untested]:
+def untested(state: State, config: str, limit: int) -> Iterator[Untested]:
     """Yield a config's candidate models whose evaluation failed, newest first.
 
     The search examines at most `limit` models and stops at the first model that has a verdict.
     """
-    for _, digest in islice(reversed(state.index.models.get(config, ())), most):
+    for _, digest in islice(reversed(state.index.models.get(config, ())), limit):
         model = state.models[digest]
         if was_first(model):
             continue

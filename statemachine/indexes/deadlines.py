@@ -72,8 +72,8 @@ def _job_due(job: Job, renewed_at_ms: int, timing: Timing, level: int = 1) -> in
         # The agent stops a job that times out. Allow one more lease period, in case the agent fails to do so.
         return min(due, job.started_at_ms + job.timeout_ms + job.lease_ms)
     window_ms = max(timing.start_within_ms, job.lease_ms)
-    told_to_stop = level >= ASKED_BACK_LEVEL and job.desired is Desired.STOP
-    return min(due, job.granted_at_ms + window_ms * (2 if told_to_stop else 1))
+    stop_requested = level >= ASKED_BACK_LEVEL and job.desired is Desired.STOP
+    return min(due, job.granted_at_ms + window_ms * (2 if stop_requested else 1))
 
 
 def _work_due(item: Work, timing: Timing, retention: Retention) -> int:

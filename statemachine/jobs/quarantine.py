@@ -87,8 +87,8 @@ def _same_class(txn: Txn, name: str) -> tuple[int, int]:
     """Return the size of a node's hardware class, including the node, and how many other members are quarantined."""
     node = txn.peers.get(name)
     node_class = "gpu" if node is not None and node.facts.gpus else "cpu"
-    others = [peer for key, peer in txn.state.peers.items() if key != name and hardware_class(peer) == node_class]
-    return 1 + len(others), sum(1 for peer in others if peer.held_until_ms)
+    other_nodes = [peer for key, peer in txn.state.peers.items() if key != name and hardware_class(peer) == node_class]
+    return 1 + len(other_nodes), sum(1 for peer in other_nodes if peer.held_until_ms)
 
 
 def count_failure(txn: Txn, peer: str) -> None:

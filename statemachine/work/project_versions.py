@@ -35,10 +35,10 @@ LISTED = 20
 
 def with_version(project: ProjectVersions, version: ProjectVersion, used: Collection[str]) -> ProjectVersions:
     """Return the project with `version` added and selected. The oldest unused versions beyond `LISTED` are dropped."""
-    others = [entry for entry in project.versions if entry.digest != version.digest]
-    unused = [entry for entry in others if entry.digest not in {project.selected, *used}]
-    dropped = unused[: max(len(others) + 1 - LISTED, 0)]
-    retained = (*(entry for entry in others if entry not in dropped), version)
+    other_versions = [entry for entry in project.versions if entry.digest != version.digest]
+    unused = [entry for entry in other_versions if entry.digest not in {project.selected, *used}]
+    dropped = unused[: max(len(other_versions) + 1 - LISTED, 0)]
+    retained = (*(entry for entry in other_versions if entry not in dropped), version)
     return replace(project.choose(version.digest), versions=retained)
 
 

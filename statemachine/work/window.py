@@ -47,7 +47,7 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
 
     If `there` is true, include only files that a reachable node can serve.
     """
-    chosen: list[Artifact] = []
+    files: list[Artifact] = []
     total = 0
     # Cache availability by holder set, because thousands of files share a few sets of holders.
     usable_by_holders: dict[str, bool] = {}
@@ -56,11 +56,11 @@ def window(state: State, config: str, games: int, *, there: bool = False) -> lis
             usable_by_holders[holders] = not (there and unserved(state, digest))
         if not usable_by_holders[holders]:
             continue
-        chosen.append(state.artifacts[digest])
+        files.append(state.artifacts[digest])
         total += count
         if total >= games:
             break
-    return chosen[::-1]
+    return files[::-1]
 
 
 def games_for(state: State, config: str) -> Iterator[GamesEntry]:
@@ -97,9 +97,9 @@ def learnt_from(state: State, config: str) -> Totals | None:
     totals, branch = state.totals.get(config), state.branches.get(config)
     if totals is None or branch is None:
         return totals
-    others = _sharing(state, branch)
-    games = totals.games + sum(state.totals[row.branch].games for row in others)
+    sharing_branches = _sharing(state, branch)
+    games = totals.games + sum(state.totals[row.branch].games for row in sharing_branches)
     new_games = games - totals.games_at_training
-    if usage.mostly_trains(state, (config, *(row.branch for row in others))):
-        new_games //= 1 + sum(row.status is BranchStatus.RUNNING for row in others)
+    if usage.mostly_trains(state, (config, *(row.branch for row in sharing_branches))):
+        new_games //= 1 + sum(row.status is BranchStatus.RUNNING for row in sharing_branches)
     return replace(totals, games=games, games_at_training=games - new_games)
