@@ -137,6 +137,6 @@ def _hears_leader(voter: Voter) -> bool:
     cutoff = voter.clock() - voter.timing.election_min_s
     if voter.raft.role != LEADER:
         return leader_of(voter) is not None and voter.election.heard_at > cutoff
-    others = voter.membership.others
-    response_count = sum(1 for peer, at in voter.raft.answered_at.items() if at > cutoff and peer in others)
+    peers = voter.membership.others
+    response_count = sum(1 for peer, at in voter.raft.answered_at.items() if at > cutoff and peer in peers)
     return response_count + 1 >= voter.membership.quorum

@@ -91,10 +91,10 @@ def contact_age_s(voter: Voter, now: float) -> float:
 def _last_contact(voter: Voter, now: float) -> float:
     if voter.raft.role != LEADER:
         return voter.election.heard_at
-    others, answered_at = voter.membership.others, voter.raft.answered_at
-    if not others:
+    peers, answered_at = voter.membership.others, voter.raft.answered_at
+    if not peers:
         return now
-    return sorted((answered_at.get(peer, 0.0) for peer in others), reverse=True)[voter.membership.quorum - 2]
+    return sorted((answered_at.get(peer, 0.0) for peer in peers), reverse=True)[voter.membership.quorum - 2]
 
 
 def voters_heard(voter: Voter, now: float) -> tuple[str, ...]:

@@ -105,13 +105,13 @@ def reconfigure(voter: Voter) -> None:
     must not learn of its removal earlier, because its vote may still be needed to commit the removal.
     """
     membership, raft = voter.membership, voter.raft
-    others = membership.others
+    other_voters = membership.others
     committed = membership.configuration.index <= max(raft.commit, raft.applied)
-    observers = {p for p in voter.connected_peers if p not in others and (committed or p in membership.invited)}
+    observers = {p for p in voter.connected_peers if p not in other_voters and (committed or p in membership.invited)}
     for peer in list(raft.match_index):
-        if peer not in others and peer not in observers:
+        if peer not in other_voters and peer not in observers:
             voter.replication.forget(peer)
-    raft.set_peers(others, observers, voter.clock(), voter.journal.last_index + 1)
+    raft.set_peers(other_voters, observers, voter.clock(), voter.journal.last_index + 1)
     addresses = {**voter.changes.invitation(), **membership.addresses(raft.commit)}
     if addresses != voter.addresses:
         voter.addresses = addresses
