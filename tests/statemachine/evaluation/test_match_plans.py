@@ -56,7 +56,7 @@ def test_a_plan_is_started_once():
     ("change", "code", "word"),
     [
         ({"players": (A, B, A)}, Code.INVALID, "'cup'"),
-        ({"players": (A, participant("ghost"))}, Code.NOT_FOUND, digest_of("ghost")[:12]),
+        ({"players": (A, participant("ghost"))}, Code.NOT_FOUND, digest_of("ghost")[:20]),
         ({"config": "hex8_3p"}, Code.INVALID, "hex8_3p"),
         ({"format": Format.FIXED}, Code.INVALID, Format.FIXED),
         ({"plan": "g"}, Code.CONFLICT, "'g'"),

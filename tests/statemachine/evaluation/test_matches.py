@@ -84,7 +84,7 @@ def test_nobody_plays_against_oneself_for_a_rating():
 
 def test_a_participant_whose_model_is_unknown_is_refused():
     given().refuses(
-        record("m1", pairs(participant("ghost"), "random", wins=1)), Code.NOT_FOUND, digest_of("ghost")[:12]
+        record("m1", pairs(participant("ghost"), "random", wins=1)), Code.NOT_FOUND, digest_of("ghost")[:20]
     )
 
 
