@@ -1,17 +1,19 @@
-"""The agent of one node: makes this machine look like the committed jobs.
+"""The node agent, which reconciles the processes on a machine with the jobs that the cluster has assigned to it.
 
-    scan GPUs -> adopt running jobs -> join -> claim the machine, then at the same time:
+At startup, the agent scans the GPUs, reattaches to running jobs, joins the cluster and claims the machine. It then runs
+these tasks concurrently:
 
-    follow       wake the pass when a new log index is applied
-    pass         read the assignments, plan, act            (woken, or each tick)
-    heartbeat    progress and facts; leases follow the acknowledged heartbeats
-    node         facts of the machine: disk, GPUs; old directories
-    self-check   a test job; the first pass waits for its result
-    storage      copies of files
-    losses       what trainings report
+    follow       trigger a reconciliation pass when a new Raft log entry is applied
+    pass         read the assignments, then plan and perform actions (when triggered, or on each tick)
+    heartbeat    send job progress and node facts; each acknowledged heartbeat renews the job leases
+    node         measure disk space and GPUs; delete old directories
+    self-check   run a test job; the first reconciliation pass waits for the result
+    storage      replicate artifacts
+    losses       record the loss values that training jobs report
 
-A pass acts only on a view that shows this process's own incarnation, and never on an older index than one acted on
-before, also across restarts. Doing nothing is always safe: each job has a shim that ends it when its lease is over.
+A pass acts only on cluster state that shows this process's own incarnation. It never acts on a lower log index than an
+earlier pass did, even across restarts. Skipping a pass is always safe, because each job has a shim (a supervisor
+process) that stops the job when its lease expires.
 """
 
 from __future__ import annotations
@@ -61,48 +63,49 @@ from statemachine.replica import Replica, ReplicaError
 log = logging.getLogger(__name__)
 
 
-#: pauses between passes are this many times as long as a pass, so that passes take a tenth of the loop's time
+#: Ratio of the pause between reconciliation passes to the duration of a pass. It limits passes to 10% of the event
+#: loop's time.
 PAUSE_FACTOR = 9
-#: the shortest pause between two passes: on a busy cluster every log entry wakes them
+#: Minimum pause between reconciliation passes. On a busy cluster, every Raft log entry would trigger a pass.
 MIN_PAUSE_S = 0.02
-#: how long a node that shuts down waits for its provider to say whether the machine goes
+#: Timeout for the final check for a preemption notice during shutdown.
 LAST_NOTICE_S = 2.0
-#: how long a node that stops its jobs waits until the cluster knows that it takes no more
+#: Before stopping its jobs, a node waits up to this long for the cluster to acknowledge that it accepts no new jobs.
 TOLD_S = 2.0
-#: how often the losses of trainings are read, and how often an old file of them is checked
+#: Intervals for reading the loss values of training jobs and for checking one old loss file.
 LOSSES_EVERY_S, MEND_EVERY_S = 3.0, 60.0
-LEAVING = "its process is stopping"
-#: how long a node on a machine that goes sends files to other nodes
+LEAVING = "the node process is stopping"
+#: Time limit for copying artifacts to other nodes when the machine is being preempted.
 SEND_AWAY_S = 30.0
-#: How long a cancelled agent waits for its disk threads, which never end if the disk hangs.
+#: Time that a cancelled agent waits for its disk threads, which never finish if the disk hangs.
 CANCELLED_CLOSE_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class AgentFigures:
-    """Counts and state of an agent, for status pages and metrics."""
+    """The counters and state of an agent, for status pages and metrics."""
 
     incarnation: int
     joined: bool
-    #: the applied index of the last pass
+    #: The applied Raft log index at the last reconciliation pass.
     index: int
     preparing: int
     running: int
     stopping: int
-    #: jobs whose programs start again in a while
+    #: Number of jobs that are waiting to restart after a failure.
     waiting: int
     reporting: int
     started: int
     restarted: int
     completed: int
     failed: int
-    #: wall time; 0 before the first one
+    #: Wall-clock time of the last reconciliation pass, or 0 before the first pass.
     last_pass_at_ms: int
     not_ready: str
 
 
 class Agent:
-    """Runs the jobs of one peer, from `run` to `stop`. Use it only in the event loop that calls `run`."""
+    """Runs the jobs of one node or SSH host. Use an agent only from the event loop that calls `run`."""
 
     def __init__(
         self,
@@ -124,11 +127,11 @@ class Agent:
         object_store: ObjectStore | None = None,
         options: AgentOptions | None = None,
     ) -> None:
-        """`blobs` is shared with whoever serves GET /artifacts/DIGEST; `http` carries the node's credentials.
-        Jobs run on this machine unless a `driver` says where else. `store_peer` is the peer whose store `blobs` is,
-        when that is another one. `object_store` is an object store that the node has access to.
+        """Create an agent. Raises StateDbError and OSError.
 
-        Raises StateDbError and OSError.
+        `blobs` is the artifact store, shared with the handler of GET /artifacts/DIGEST. `http` must carry the node's
+        credentials. Jobs run on this machine unless `driver` runs them elsewhere. If `blobs` belongs to another node,
+        `store_peer` is the name of that node. `object_store` is an object store that this node can access.
         """
         self.options = options or AgentOptions()
         self.gpus: Scanner = TimeLimitedScanner(gpus or GrantedGpus(NvmlScanner(), self.options.gpu_grant))
@@ -202,10 +205,13 @@ class Agent:
             self.storage = GatewayStorage(self.context, store_peer)
             self.context.made = self.storage.made
 
-    # --- the life of the agent --------------------------------------------------------------------
+    # --- Lifecycle ---
 
     async def run(self) -> None:
-        """Adopt jobs, join and run until `stop`. Raises AgentRefused; jobs go on under their shims then."""
+        """Reattach to running jobs, join the cluster and run until `stop` is called.
+
+        Raises AgentRefused if the cluster rejects this process. Jobs then keep running under their shims.
+        """
         self._started = True
         try:
             facts = await self.context.on_disk(self.node.first_facts)
@@ -233,16 +239,16 @@ class Agent:
             self._ended.set()
 
     async def _close_in_thread(self) -> None:
-        """Wait for `_close`, but not indefinitely after a cancellation: no second one would end the wait."""
+        """Run `_close` in a thread. After a cancellation, use a timeout, because no second cancellation will arrive."""
         task = asyncio.current_task()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CANCELLED_CLOSE_S if task and task.cancelling() else None):
                 await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
-        """Close threads and files when their work is done; blocks."""
+        """Wait for the thread pools to finish, then close open files. Blocking."""
         if self._lent_pool:
-            self.context.blobs.pool = None  # the store may outlive its agent
+            self.context.blobs.pool = None  # The artifact store may outlive the agent.
         self.heartbeat.close()
         self.context.starts.shutdown()
         self.context.disk.shutdown()
@@ -250,31 +256,35 @@ class Agent:
         self.context.state_db.close()
 
     async def stop(self, *, stop_jobs: bool = False) -> None:
-        """Return when the agent has ended. Jobs go on and are adopted later, or are stopped with their grace first."""
+        """Stop the agent and wait for it to finish.
+
+        By default, jobs keep running and the next agent reattaches to them. With `stop_jobs`, they are first stopped
+        gracefully.
+        """
         self._start_limits.leaving = True
         if not self._started:
             self._close()
             return
         if stop_jobs:
-            await _first(self._adopted.wait(), self._ended.wait())  # jobs of an earlier process are stopped as well
-            # Else the items that come back would be placed here again.
+            await _first(self._adopted.wait(), self._ended.wait())  # Also stop the jobs of an earlier agent.
+            # Report the node as not ready first, or the requeued items would be scheduled here again.
             self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=LEAVING))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TOLD_S):
                     await _first(self.heartbeat.told(), self._ended.wait())
             self.runners.stop_all("the node is stopping")
-            longest = (
+            stop_timeout_s = (
                 max((runner.grace_s for runner in self.runners.values()), default=0.0) + self.options.margin_s + 5.0
             )
             if self.runners.tasks:
-                await asyncio.wait(self.runners.tasks.values(), timeout=longest)
+                await asyncio.wait(self.runners.tasks.values(), timeout=stop_timeout_s)
             if self.context.notice or self._saved_while_leaving:
                 await _first(self.storage.replicate_within(SEND_AWAY_S), self._ended.wait())
         self._halt.set()
         await self._ended.wait()
 
     def status(self) -> AgentFigures:
-        phases = [a.phase for a in self.runners.values()]
+        phases = [runner.phase for runner in self.runners.values()]
         return AgentFigures(
             incarnation=self.heartbeat.incarnation,
             joined=self.heartbeat.joined,
@@ -307,25 +317,27 @@ class Agent:
         )
 
     async def _claim(self) -> None:
-        """End what older agents left on the machine. After joining: a refused process must end nothing."""
-        entries = await self.context.on_disk(self.context.state_db.entries)
+        """Kill processes left by earlier agents. Call this after joining, so that a rejected agent kills nothing."""
+        records = await self.context.on_disk(self.context.state_db.entries)
         boot_id = self.context.boot_id
-        held = [Path(e.folder) for e in entries if not e.reported and e.process.boot_id == boot_id]
-        await self.context.driver.claim(self.heartbeat.incarnation, held)
+        active_dirs = [
+            Path(record.folder) for record in records if not record.reported and record.process.boot_id == boot_id
+        ]
+        await self.context.driver.claim(self.heartbeat.incarnation, active_dirs)
 
-    # --- the pass ---------------------------------------------------------------------------------
+    # --- Reconciliation ---
 
     async def _follow(self) -> None:
         index = 0
         while True:
             try:
-                reached = await self._replica.wait_for(index + 1, self.options.tick_s)
+                applied_index = await self._replica.wait_for(index + 1, self.options.tick_s)
             except ReplicaError as error:
                 log.info("event=follow_waits error=%s", error)
                 await asyncio.sleep(self.options.tick_s)
                 continue
-            if reached > index:
-                index = reached
+            if applied_index > index:
+                index = applied_index
                 self._wake.set()
 
     async def _check_and_reconcile(self) -> None:
@@ -336,12 +348,12 @@ class Agent:
 
     async def _reconcile(self) -> None:
         while True:
-            began = self._clock.boot_s()
+            start_s = self._clock.boot_s()
             self._wake.clear()
             await self._pass()
-            took = self._clock.boot_s() - began
+            duration_s = self._clock.boot_s() - start_s
             self._last_pass_at_ms = self._clock.wall_ms()
-            await asyncio.sleep(max(MIN_PAUSE_S, took * PAUSE_FACTOR))
+            await asyncio.sleep(max(MIN_PAUSE_S, duration_s * PAUSE_FACTOR))
             try:
                 async with asyncio.timeout(self.options.tick_s):
                     await self._wake.wait()
@@ -349,23 +361,24 @@ class Agent:
                 continue
 
     async def _pass(self) -> None:
-        """Read the assignments, plan, and act; writes one log line when there was something to do."""
+        """Run one reconciliation pass: read the assignments, plan and perform actions, and log them in one line."""
         try:
-            seen = await self._replica.read(partial(view_of, peer=self.context.peer))
+            read_result = await self._replica.read(partial(view_of, peer=self.context.peer))
         except ReplicaError as error:
             log.info("event=pass_skipped error=%s", error)
             return
-        view, index = seen.value, seen.index
-        old = index < self._index
-        if old and not self._start_limits.view_problem():
+        view, index = read_result.value, read_result.index
+        is_stale = index < self._index
+        if is_stale and not self._start_limits.view_problem():
             return
         if view.incarnation is None or view.incarnation != self.heartbeat.incarnation:
             if view.incarnation is not None and view.incarnation > self.heartbeat.incarnation:
-                newer = f"a newer process of {self.context.peer} (incarnation {view.incarnation})"
-                raise AgentRefused(f"{newer} has joined; this one must stop")
-            return  # our own join is not applied here yet, or the next heartbeat learns that the peer was removed
+                newer_process = f"a newer process of {self.context.peer} (incarnation {view.incarnation})"
+                raise AgentRefused(f"{newer_process} has joined the cluster, so this process must stop")
+            # Either the join is not yet applied locally, or the next heartbeat will detect that the node was removed.
+            return
         assigned = {(a.job.job, a.job.fence): a for a in view.assignments}
-        if not old:
+        if not is_stale:
             self._index = index
             self._start_limits.seen()
             if view.timing != self.context.timing:
@@ -379,57 +392,61 @@ class Agent:
             self._clock.boot_s(),
             self._start_limits.capacity(self.heartbeat.facts, self.node.unsettled, view),
         )
-        if old:
-            # On an old view nothing is started or ended, but new assignments can always be handed back.
+        if is_stale:
+            # A stale view must not start or stop jobs, but releasing new assignments is always safe.
             actions = [a for a in actions if a.kind is ActionKind.RELEASE and (a.job, a.fence) not in self.runners]
         if not actions:
             return
         try:
             self.context.state_db.acted_on(index)
         except StateDbError as error:
-            log.error("event=pass_skipped error=%s", error)  # jobs go on; nothing new is started unrecorded
+            # Running jobs continue, but no job starts without a record.
+            log.error("event=pass_skipped error=%s", error)
             return
         for action in actions:
             self.runners.perform(action, assigned.get((action.job, action.fence)))
-        logged = [action for action in actions if action.kind is not ActionKind.FORGET]
-        if logged:
-            log.info("event=pass index=%d did=%s", index, _summary(logged))
+        logged_actions = [action for action in actions if action.kind is not ActionKind.FORGET]
+        if logged_actions:
+            log.info("event=pass index=%d did=%s", index, _summary(logged_actions))
 
-    # --- when the provider or the owner takes the machine away -------------------------------------------------------
+    # --- Preemption by the provider or the machine's owner ---
 
     async def _watch_notice(self) -> None:
-        """When the machine is taken away, refuse new jobs, stop those that run and send files to other nodes.
+        """Poll for a preemption notice. On notice, reject new jobs, stop running jobs and copy artifacts to other
+        nodes.
 
-        Stopped jobs leave a partial result or a checkpoint, as after any other stop.
+        Stopped jobs leave a partial result or a checkpoint, as they do after any other stop.
         """
         notice = self.options.notice
         while notice.watches:
-            text = await notice.poll()
-            if text != self.context.notice:
-                log.warning("event=notice detail=%s", text or "it was withdrawn")
-                self.context.notice = text
-                if text:  # `_maintain` knows what else speaks against new jobs when a notice is withdrawn
-                    self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=text))
-            if text:
-                self.runners.stop_all(text)
+            notice_text = await notice.poll()
+            if notice_text != self.context.notice:
+                log.warning("event=notice detail=%s", notice_text or "the preemption notice was withdrawn")
+                self.context.notice = notice_text
+                if notice_text:  # After a withdrawal, `_maintain` updates `not_ready`, since other reasons may apply.
+                    self.heartbeat.tell(replace(self.heartbeat.facts, not_ready=notice_text))
+            if notice_text:
+                self.runners.stop_all(notice_text)
                 self.storage.replicate_now()
             await asyncio.sleep(self.options.notice_every_s)
         await self._halt.wait()
 
     async def is_taken_away(self) -> bool:
-        """Whether the provider takes the machine away. Asks again, since some say so only as they shut it down."""
+        """Return whether the machine is being preempted. Poll again, because some providers give notice only at
+        shutdown.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LAST_NOTICE_S):
                 self.context.notice = await self.options.notice.poll() or self.context.notice
         return bool(self.context.notice)
 
     def _saved(self) -> None:
-        """A checkpoint was registered. On a machine that goes it is copied at once, else before the agent stops."""
+        """Replicate a new checkpoint immediately during preemption. During a normal shutdown, defer this to `stop`."""
         self._saved_while_leaving |= self._start_limits.leaving
         if self.context.notice:
             self.storage.replicate_now()
 
-    # --- maintenance -----------------------------------------------------------------------------------
+    # --- Maintenance ---
 
     async def _maintain(self) -> None:
         while True:
@@ -437,41 +454,47 @@ class Agent:
             facts = await self.node.facts()
             self.heartbeat.load = self.node.load
             self._check_idle_gpus()
-            secrets = await self.context.on_disk(secrets_file.complaint, self.options.program_env_file)
-            leaving = LEAVING if self._start_limits.leaving else ""
-            refusal = (
-                leaving or self.context.notice or facts.not_ready or self.options.notice.refusal() or secrets[:256]
+            secrets_error = await self.context.on_disk(secrets_file.complaint, self.options.program_env_file)
+            leaving_reason = LEAVING if self._start_limits.leaving else ""
+            not_ready_reason = (
+                leaving_reason
+                or self.context.notice
+                or facts.not_ready
+                or self.options.notice.refusal()
+                or secrets_error[:256]
             )
-            told = replace(facts, not_ready=refusal or self.self_check.refusal or self._start_limits.view_problem())
+            reported_facts = replace(
+                facts, not_ready=not_ready_reason or self.self_check.refusal or self._start_limits.view_problem()
+            )
             if (state := self._replica.live_state()) is not None:
                 self.context.programs.retry_fetches(state)
                 await self.context.on_disk(self.context.programs.look, state.templates())
-            self.heartbeat.tell(told, self._programs())
-            held = [(a.job.work, a.folder.path) for a in self.runners.values()]
-            await self.node.sweep(self.logs, held)
+            self.heartbeat.tell(reported_facts, self._programs())
+            active_jobs = [(runner.job.work, runner.folder.path) for runner in self.runners.values()]
+            await self.node.sweep(self.logs, active_jobs)
             self._wake.set()
 
     def _check_idle_gpus(self) -> None:
         running = {runner.job.job: runner.job.gpus for runner in self.runners.values() if runner.phase is Phase.RUNNING}
         limit_s = self.context.timing.gpu_idle_ms / 1000
         self._idle_gpus.update(self.node.telemetry, running, self._clock.boot_s(), limit_s)
-        if self.context.feature_level >= 4:  # earlier releases cannot read the report
+        if self.context.feature_level >= 4:  # Earlier releases cannot decode this report.
             self.heartbeat.idle_gpus = self._idle_gpus.overdue
 
     async def _keep_losses(self) -> None:
-        """Keep the losses of trainings that run, and mend old files of them one after another."""
-        context, mended_s = self.context, self._clock.boot_s()
-        mending = recorder.mending(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
+        """Record the loss values of running training jobs, and repair old loss files one at a time."""
+        context, last_repair_s = self.context, self._clock.boot_s()
+        repair_steps = recorder.mending(context.data_dir / recorder.FOLDER, self._clock.wall_ms)
         while True:
             await asyncio.sleep(LOSSES_EVERY_S)
             for runner in [runner for runner in self.runners.values() if runner.is_alive]:
                 await keep_losses(runner)
-            if self._clock.boot_s() - mended_s >= MEND_EVERY_S:
-                mended_s = self._clock.boot_s()
-                await context.on_disk(next, mending)
+            if self._clock.boot_s() - last_repair_s >= MEND_EVERY_S:
+                last_repair_s = self._clock.boot_s()
+                await context.on_disk(next, repair_steps)
 
     def _programs(self) -> dict[str, str]:
-        """What the cluster should know of programs here; releases below that level could not read it."""
+        """Return the status of templates and code versions for the heartbeat, if the feature level supports it."""
         context = self.context
         if context.feature_level < TOLD_LEVEL:
             return {}
@@ -479,9 +502,9 @@ class Agent:
         return context.programs.told(self._clock.boot_s()) | dict.fromkeys(sorted(ready), "")
 
 
-async def _first(*steps: Coroutine[Any, Any, object]) -> None:
-    """Run coroutines together until the first ends, raise its error if it failed, and cancel the others."""
-    tasks = [asyncio.create_task(step) for step in steps]
+async def _first(*coroutines: Coroutine[Any, Any, object]) -> None:
+    """Run coroutines concurrently until one finishes, propagate its exception if any, and cancel the others."""
+    tasks = [asyncio.create_task(step) for step in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
@@ -493,12 +516,14 @@ async def _first(*steps: Coroutine[Any, Any, object]) -> None:
 
 
 def _summary(actions: Sequence[Action]) -> str:
-    """What a pass did, shortened when that is much: `start=w1.1,w2.1 stop=w3.1(told to stop)`."""
+    """Summarize actions for the log, with at most 5 jobs per kind: `start=w1.1,w2.1 stop=w3.1(stop requested)`."""
     parts = []
     for kind in ActionKind:
-        some = [a for a in actions if a.kind is kind]
-        if some:
-            shown = [a.job if kind is ActionKind.START else f"{a.job}({a.reason})" for a in some[:5]]
-            more = f",+{len(some) - 5}" if len(some) > 5 else ""
-            parts.append(f"{kind}={','.join(shown)}{more}")
+        matching = [action for action in actions if action.kind is kind]
+        if matching:
+            labels = [
+                action.job if kind is ActionKind.START else f"{action.job}({action.reason})" for action in matching[:5]
+            ]
+            suffix = f",+{len(matching) - 5}" if len(matching) > 5 else ""
+            parts.append(f"{kind}={','.join(labels)}{suffix}")
     return " ".join(parts)

@@ -1,6 +1,7 @@
-"""Tells a cloned machine from a restarted one, so that a clone never takes the name of its running original.
+"""Distinguishes a cloned machine from a restarted one, so that a clone never takes the name of a running node.
 
-Both start with the same node ID and data. The difference is that a clone's predecessor keeps sending heartbeats.
+In both cases the node starts with an existing node ID and data directory. The difference is that a clone's predecessor
+keeps sending heartbeats.
 """
 
 from __future__ import annotations
@@ -16,50 +17,56 @@ from statemachine.state import State
 
 log = logging.getLogger(__name__)
 
-#: the file in the data directory that records the directory's device and inode, which change when it is copied
+#: File that records the device and inode of the data directory. These change when the directory is copied.
 LOCATION_FILE = "location"
-#: the longest pause between two checks of the predecessor
+#: Maximum interval between checks of whether the predecessor is still alive.
 POLL_S = 1.0
 
 
 class AgentRefused(Exception):  # noqa: N818
-    """The cluster does not accept this process under its node ID; the message says what to do."""
+    """The cluster rejected this process under its node ID. The message explains what to do."""
 
 
 async def wait_for_predecessor(context: AgentContext) -> None:
-    """Return once no live node has this node's ID. Raises AgentRefused if that node sends another heartbeat."""
+    """Wait until no live node has this node's ID. Raises AgentRefused if such a node sends another heartbeat."""
 
     def registered(state: State) -> tuple[Peer | None, int]:
         return state.peers.get(context.peer), state.timing.heartbeat_ms
 
-    first_heard_ms = None
+    first_heartbeat_ms = None
     while True:
         try:
             # A local read could mistake the replay of old heartbeats for new ones.
-            row, heartbeat_ms = (await context.replica.read(registered, consistency=Consistency.LINEARIZABLE)).value
+            predecessor, heartbeat_ms = (
+                await context.replica.read(registered, consistency=Consistency.LINEARIZABLE)
+            ).value
         except ReplicaError as error:
             log.info("event=join_waits peer=%s retry_s=%.1f error=%s", context.peer, POLL_S, error)
             await asyncio.sleep(POLL_S)
             continue
-        if row is None or row.status is not PeerStatus.ALIVE:
+        if predecessor is None or predecessor.status is not PeerStatus.ALIVE:
             return
-        if first_heard_ms is None:
-            first_heard_ms = row.heard_at_ms
-            log.info("event=join_waits peer=%s error=%s", context.peer, "checking whether its last process still runs")
-        elif row.heard_at_ms > first_heard_ms:
+        if first_heartbeat_ms is None:
+            first_heartbeat_ms = predecessor.heard_at_ms
+            log.info(
+                "event=join_waits peer=%s error=%s", context.peer, "checking if the previous node process is running"
+            )
+        elif predecessor.heard_at_ms > first_heartbeat_ms:
             raise AgentRefused(
-                f"the name {row.peer!r} belongs to a live node ({row.facts.hostname or 'unknown host'}, "
-                f"{row.address}), so this node is a clone or a duplicate; start it with another --node-id, an empty "
+                f"the name {predecessor.peer!r} belongs to a live node "
+                f"({predecessor.facts.hostname or 'unknown host'}, {predecessor.address}), "
+                "so this node is a clone or a duplicate; start it with another --node-id, an empty "
                 "--data-dir and its own credentials, and leave the data directory out of machine images"
             )
         await asyncio.sleep(min(POLL_S, heartbeat_ms / 1000))
 
 
 async def check_data_directory(context: AgentContext) -> None:
-    """Wait for the predecessor if the data directory is a copy. Raises AgentRefused.
+    """If the data directory is a copy, wait until the original node is no longer alive. Raises AgentRefused.
 
-    The state machine recognizes another machine by its boot ID, but containers and processes on one host share that.
-    This check precedes the adoption of jobs, because a copy lists the original's processes as its own.
+    The state machine recognizes another machine by its boot ID, but containers and processes on one host share a boot
+    ID. This check runs before the agent reattaches to jobs, because a copied directory lists the original node's
+    processes as its own.
     """
     record = context.data_dir / LOCATION_FILE
     recorded, actual = await context.on_disk(_locations, record)

@@ -1,4 +1,4 @@
-"""`AgentContext`: what the jobs and loops of one agent share. `AgentOptions`: what an operator may choose."""
+"""The state shared by an agent's jobs and tasks (`AgentContext`), and the agent's configuration (`AgentOptions`)."""
 
 from __future__ import annotations
 
@@ -32,49 +32,49 @@ log = logging.getLogger(__name__)
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: the most commands in one proposal
+#: Maximum number of commands in one proposal.
 BATCH = 200
 
 
 @dataclass
 class AgentContext:
-    """One for an agent. Belongs to the agent's event loop."""
+    """The state shared by the jobs and tasks of one agent. Use it only from the agent's event loop."""
 
-    #: the name of the node or SSH host that it speaks for
+    #: Name of the node or SSH host that the agent manages.
     peer: str
     options: AgentOptions
     replica: Replica
     clock: Clock
     state_db: StateDb
     blobs: BlobStore
-    #: threads for hashing and large files
+    #: Thread pool for hashing and large file operations.
     disk: Executor
-    #: threads that only start processes, so that a start never waits for a large file
+    #: Thread pool used only to start processes, so that a job start never waits for a large file operation.
     starts: Executor
     data_dir: Path
-    #: the machine on which the jobs run
+    #: Driver for the machine on which the jobs run.
     driver: Driver
-    #: starts the next pass of the agent
+    #: Triggers the agent's next reconciliation pass.
     wake: Callable[[], None]
     transfers: Transfers
-    #: called when a checkpoint has been registered
+    #: Called after a checkpoint has been registered.
     saved: Callable[[], None] = lambda: None
-    #: called with the GPUs on which a program has ended
+    #: Called with the GPUs of a job whose process has exited.
     freed: Callable[[Collection[str]], None] = lambda gpus: None
-    #: cores that programs may use; empty: any
+    #: CPU cores that jobs may use. Empty means all cores.
     cpus: tuple[int, ...] = ()
-    #: called with the files that the log now says this peer holds
+    #: Called with the digests of files that the cluster has just registered as stored on this node.
     made: Callable[[Iterable[str]], None] = lambda digests: None
-    #: versions of projects; None where they cannot be built
+    #: Built code versions of projects, or None if this machine cannot build them.
     projects: ProjectBuilds | None = None
-    #: what this node knows of programs
+    #: Tracks the templates and code versions that cannot run on this node.
     programs: NodePrograms = field(default_factory=NodePrograms)
     timing: Timing = field(default_factory=Timing)
-    #: when the last acknowledged heartbeat was sent; every lease is counted from it
+    #: Time at which the last acknowledged heartbeat was sent. Every lease is measured from this time.
     heard_s: float = 0.0
-    #: the provider's notice that it takes the machine away; empty while there is none
+    #: The provider's preemption notice, or empty if there is none.
     notice: str = ""
-    #: jobs since the start of the agent
+    #: Job counters since the agent started.
     started: int = 0
     restarted: int = 0
     completed: int = 0
@@ -86,7 +86,7 @@ class AgentContext:
 
     @property
     def feature_level(self) -> int:
-        """That of the cluster; 1 while it is not known."""
+        """The cluster's feature level, or 1 if it is not known yet."""
         state = self.replica.live_state()
         return state.cluster.feature_level if state is not None else 1
 
@@ -94,26 +94,28 @@ class AgentContext:
         return await on_thread(self.disk, call, *args, **kwargs)
 
     async def read(self, query: Callable[[State], T]) -> T:
-        """A short pure query's value. Raises ReplicaError."""
+        """Run a short, side-effect-free query on the cluster state and return its value. Raises ReplicaError."""
         return (await self.replica.read(query)).value
 
     async def resolved(self, digest: str) -> ResolvedInput:
-        """The present holders of a file. Raises ReplicaError."""
+        """Look up the nodes that currently store a file. Raises ReplicaError."""
         return await self.read(lambda state: queries.resolve(state, "", digest))
 
     async def propose(self, commands: Sequence[Command]) -> tuple[Result, ...]:
-        """Commit commands together, in order; one result each. Raises ReplicaError."""
+        """Commit commands in order in one proposal, and return one result per command. Raises ReplicaError."""
         return (await self.replica.propose([encode_command(command) for command in commands])).results
 
     async def propose_all(self, commands: Sequence[Command]) -> list[Result]:
-        """Commit commands in order, a batch in a proposal; one result each. Raises ReplicaError."""
+        """Commit commands in order, in batches of `BATCH`, and return one result per command. Raises ReplicaError."""
         results: list[Result] = []
-        for at in range(0, len(commands), BATCH):
-            results += await self.propose(commands[at : at + BATCH])
+        for start in range(0, len(commands), BATCH):
+            results += await self.propose(commands[start : start + BATCH])
         return results
 
     def note(self, write: Callable[[str, int], None], key: tuple[str, int]) -> None:
-        """Write something to the state database that saves work after a restart but may be missing."""
+        """Make a best-effort write to the state database. A failure is only logged: the record just saves work after a
+        restart.
+        """
         try:
             write(*key)
         except StateDbError as error:
@@ -122,48 +124,48 @@ class AgentContext:
 
 @dataclass(frozen=True, slots=True)
 class AgentOptions:
-    """What an operator may choose for the agent of a node. Spans in seconds, sizes in bytes."""
+    """Operator-configurable options of a node's agent. Durations are in seconds and sizes in bytes."""
 
-    #: CPU slots offered; None is one for each core that jobs may use
+    #: Number of CPU slots to offer. None means one slot per core that jobs may use.
     cpu_slots: int | None = None
-    #: cores that jobs may not use, so that a voter's own work does not wait for theirs
+    #: Number of cores that jobs may not use, so that jobs cannot delay a voter's own work.
     reserve_cpus: int = 0
     labels: tuple[str, ...] = ()
     release: str = ""
-    #: the newest feature level that this release can apply
+    #: Highest feature level that this release supports.
     feature_level: int = 1
-    #: at most this many shims at a time; 0 is twice the slots and GPUs, at least 32
+    #: Maximum number of concurrent job shims. 0 means twice the number of CPU slots and GPUs, but at least 32.
     max_processes: int = 0
     starts_per_s: float = 50.0
     progress_every_s: float = 30.0
     tick_s: float = 1.0
     upkeep_every_s: float = 5.0
-    #: how soon the self-check is repeated after it or a job has failed; 0 disables the self-check
+    #: Delay before the self-check is repeated after a failed check or a failed job. 0 disables the self-check.
     self_check_every_s: float = 0.0
     gpu_scan_every_s: float = 60.0
-    #: the GPUs of this machine that the node may offer
+    #: The GPUs of this machine that the node may offer to the cluster.
     gpu_grant: GpuGrant = field(default_factory=GpuGrant)
-    #: shims kill this long before a lease is over
+    #: A shim kills its job this long before the lease expires.
     margin_s: float = 5.0
     disk_floor: DiskFloor = field(default_factory=DiskFloor)
     max_log_bytes: int = 16 * 1024 * 1024
-    #: has the secrets that programs need
+    #: File with secret environment variables for job processes.
     program_env_file: Path | None = None
     logs_kept_s: float = 3 * 86_400.0
     logs_kept_bytes: int = 4 * GIB
-    #: checkpoints of items that did not complete here
+    #: Retention period for the checkpoints of work items that did not complete on this node.
     checkpoints_kept_s: float = 7 * 86_400.0
-    #: a file that no row names is deleted at this age
+    #: Age at which a file is deleted if the cluster state does not reference it.
     blob_min_age_s: float = 900.0
-    #: bytes a second of all files that the node fetches and sends on its own account; 0 is no bound
+    #: Combined bandwidth limit for the file transfers that this node initiates. 0 means unlimited.
     transfer_bytes_per_s: float = 0.0
-    #: bytes a second that the check of stored files may read
+    #: Maximum read rate for verifying the checksums of stored files.
     scrub_bytes_per_s: float = 20_000_000.0
-    #: a file that was used within this time is not evicted
+    #: A file that was used within this period is not evicted.
     evict_min_age_s: float = 60.0
-    #: how often the stored files are looked after, at most
+    #: Interval between storage maintenance checks.
     storage_every_s: float = 5.0
-    #: whether the machine is about to be taken away, and how often that is asked
+    #: The source of preemption notices for this machine, and its polling interval.
     notice: PreemptionNotice = field(default_factory=PreemptionNotice)
     notice_every_s: float = 5.0
     patience: FetchTimeouts = field(default_factory=FetchTimeouts)

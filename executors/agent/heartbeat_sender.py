@@ -1,7 +1,8 @@
-"""Joins the cluster, sends heartbeats with progress and facts, and renews the leases of running jobs.
+"""Joins the cluster, sends heartbeats with job progress and node facts, and renews the leases of running jobs.
 
-The agent counts a lease from when the acknowledged heartbeat was *sent*, the cluster from when it was applied, which is
-later. So a program always ends here before the cluster gives its item to another node.
+The agent measures a lease from the time at which the acknowledged heartbeat was *sent*. The cluster measures it from
+the later time at which the heartbeat was applied. A job process therefore always stops before the cluster reassigns its
+work item to another node.
 """
 
 from __future__ import annotations
@@ -25,18 +26,18 @@ from statemachine.types import Beat, JobProgress, MachineLoad, PeerFacts
 
 log = logging.getLogger(__name__)
 
-#: sends a heartbeat and answers with the index at which it was applied. Raises ReplicaError, and Refused when the peer
-#: is unknown or a newer process has its name: then it joins again
+#: Sends a heartbeat and returns the log index at which it was applied. Raises ReplicaError. Raises Refused if the node
+#: is unknown or a newer process has taken its name, in which case the agent joins again.
 SendHeartbeat = Callable[[Beat], Awaitable[int]]
 
-#: the most jobs whose progress one heartbeat carries (a bound of the command)
+#: Maximum number of jobs whose progress one heartbeat can carry. The heartbeat command imposes this limit.
 PROGRESS_PER_BEAT = 256
-#: a heartbeat is due at this share of its interval, since timers are never early and often late
+#: A heartbeat is due after this fraction of its interval, because timers never fire early but often fire late.
 DUE = 0.9
 
 
 class Heartbeat:
-    """The membership of one peer. `renewable` lists the jobs whose leases an acknowledged heartbeat extends."""
+    """Maintains one node's cluster membership. `renewable` returns the jobs whose leases a heartbeat extends."""
 
     def __init__(
         self,
@@ -55,42 +56,42 @@ class Heartbeat:
         self._renewable = renewable
         self._send = send
         self._facts_sent: PeerFacts | None = None
-        #: of the machine, once it is measured; each change goes out with the next heartbeat
+        #: CPU and RAM load, or None until measured. Each change is sent with the next heartbeat.
         self.load: MachineLoad | None = None
         self._load_sent: MachineLoad | None = None
-        #: what the cluster should know of programs here
+        #: Status of templates and code versions on this node, to be reported to the cluster.
         self.programs: dict[str, str] = {}
         self._programs_sent: dict[str, str] = {}
-        #: GPUs that running programs leave idle; each change goes out with the next heartbeat
+        #: GPUs that running jobs leave idle. Each change is sent with the next heartbeat.
         self.idle_gpus: tuple[str, ...] = ()
         self._idle_gpus_sent: tuple[str, ...] = ()
         self._sooner = asyncio.Event()
-        #: notified after each acknowledged heartbeat
+        #: Notified after each acknowledged heartbeat.
         self._sent = asyncio.Condition()
-        #: a thread of its own: leases must not wait until large files are hashed
+        #: A dedicated thread, so that lease renewal never waits for large files to be hashed.
         self._thread = ThreadPoolExecutor(1, "agent-beat")
 
     def close(self) -> None:
-        """End the thread when its work is done; blocks."""
+        """Wait for the heartbeat thread to finish its work, then shut it down. Blocking."""
         self._thread.shutdown()
 
     def tell(self, facts: PeerFacts, programs: dict[str, str] | None = None) -> None:
-        """Send the facts to the cluster soon, if they are new."""
+        """Update the node facts, and trigger an early heartbeat if they have changed."""
         self.facts, self.programs = facts, self.programs if programs is None else programs
         if self.joined and (facts, self.programs) != (self._facts_sent, self._programs_sent):
             self._sooner.set()
 
     def reschedule(self) -> None:
-        """End the current sleep, which was computed from a heartbeat interval that no longer applies."""
+        """Interrupt the current sleep, which was computed from a heartbeat interval that no longer applies."""
         self._sooner.set()
 
     async def told(self) -> None:
-        """Return once the cluster has the present facts."""
+        """Wait until the cluster has acknowledged the current node facts."""
         async with self._sent:
             await self._sent.wait_for(lambda: self.facts == self._facts_sent)
 
     async def join(self) -> None:
-        """Register this process. Raises AgentRefused when another one has its name."""
+        """Register this process with the cluster. Raises AgentRefused if another process uses its node name."""
         context, clock = self._context, self._context.clock
         for pause_s in Backoff(0.1, 5.0).pauses():
             sent_s, facts = clock.boot_s(), self.facts
@@ -119,23 +120,23 @@ class Heartbeat:
             await asyncio.sleep(pause_s)
 
     async def run(self) -> None:
-        """Send heartbeats on time, and sooner when there is progress or a new fact. Raises AgentRefused."""
+        """Send heartbeats periodically, and early if job progress or node facts change. Raises AgentRefused."""
         context, retry_s = self._context, 0.0
         woken_s = context.heard_s
         while True:
-            every_s = context.timing.heartbeat_ms / 1000
-            next_s = woken_s + (retry_s or min(every_s, context.options.progress_every_s))
+            interval_s = context.timing.heartbeat_ms / 1000
+            next_s = woken_s + (retry_s or min(interval_s, context.options.progress_every_s))
             await self._sleep_until(next_s)
             if not context.driver.is_reachable():
                 woken_s, retry_s = context.clock.boot_s(), 1.0
-                continue  # the peer is that SSH host, and it is not known whether it lives
-            reported = await on_thread(self._thread, self._progress, self._renewable())
+                continue  # The SSH host is unreachable, so do not report it as alive.
+            progress_runners = await on_thread(self._thread, self._progress, self._renewable())
             woken_s = context.clock.boot_s()
-            sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
-            news = bool(reported) or (self.facts, self.load, self.programs, self.idle_gpus) != sent
-            if not news and not retry_s and woken_s - context.heard_s < every_s * DUE:
+            last_sent = self._facts_sent, self._load_sent, self._programs_sent, self._idle_gpus_sent
+            has_changes = bool(progress_runners) or (self.facts, self.load, self.programs, self.idle_gpus) != last_sent
+            if not has_changes and not retry_s and woken_s - context.heard_s < interval_s * DUE:
                 continue
-            retry_s = 0.0 if await self._beat(reported, woken_s) else min(every_s / 4, 2.0)
+            retry_s = 0.0 if await self._beat(progress_runners, woken_s) else min(interval_s / 4, 2.0)
 
     async def _sleep_until(self, at_s: float) -> None:
         self._sooner.clear()
@@ -146,7 +147,7 @@ class Heartbeat:
             return
 
     async def _beat(self, reported: list[JobRunner], sent_s: float) -> bool:
-        """Send one heartbeat. When it is acknowledged, extend the leases and return True."""
+        """Send one heartbeat. If it is acknowledged, extend the job leases and return True."""
         context, facts, load, programs = self._context, self.facts, self.load, self.programs
         new_facts = facts if facts != self._facts_sent else None
         new_load = load if load != self._load_sent else None
@@ -176,9 +177,9 @@ class Heartbeat:
         return True
 
     def _progress(self, runners: list[JobRunner]) -> list[JobRunner]:
-        """Those of `runners` with new totals that are due to be sent; reads their progress files."""
+        """Read the progress files of `runners`, and return the runners whose new progress is due to be sent."""
         now_s, every_s = self._context.clock.boot_s(), self._context.options.progress_every_s * DUE
-        return list(islice((one for one in runners if one.progress.is_due(now_s, every_s)), PROGRESS_PER_BEAT))
+        return list(islice((runner for runner in runners if runner.progress.is_due(now_s, every_s)), PROGRESS_PER_BEAT))
 
     def _renew_leases(self, runners: list[JobRunner]) -> None:
         for runner in runners:
@@ -187,5 +188,5 @@ class Heartbeat:
 
 
 def _progress_of(runner: JobRunner) -> JobProgress:
-    reported = runner.progress.totals
-    return JobProgress(*runner.key, reported.counts if reported else {}, reported.total if reported else {})
+    totals = runner.progress.totals
+    return JobProgress(*runner.key, totals.counts if totals else {}, totals.total if totals else {})

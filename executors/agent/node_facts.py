@@ -1,7 +1,8 @@
-"""Periodic work of an agent: facts of the node, GPUs between jobs, old files.
+"""An agent's periodic maintenance: measuring node resources, checking GPUs between jobs and deleting old files.
 
-A GPU whose job has ended is not used again before NVML shows that its memory is free. When that takes too long, the GPU
-is reported with a fault until it is. A suspect GPU is not used again before the cluster has drained it.
+After a job finishes, its GPU is not reused until NVML shows that the GPU memory is free. If that takes too long, the
+GPU is reported as faulty until the memory is free. No job starts on a suspect GPU while the request to drain it is
+pending.
 """
 
 from __future__ import annotations
@@ -26,32 +27,32 @@ from statemachine.types import Gpu, MachineLoad, PeerFacts
 
 log = logging.getLogger(__name__)
 
-#: GPU memory that may stay in use after a job (driver contexts of other programs)
+#: Amount of GPU memory that may remain in use after a job, for the driver contexts of other processes.
 GPU_SLACK_BYTES = 512 * 1024 * 1024
 GPU_SETTLE_S = 30.0
 SWEEP_EVERY_S = 60.0
 LOAD_EVERY_S = 60.0
-#: a step in which the load is reported, so that it is sent seldom
+#: CPU load is rounded to this step, so that changes are sent less often.
 CPU_STEP_PERCENT = 20
 
 
 class NodeFacts:
-    """One for an agent. `facts` and `sweep` are called every few seconds."""
+    """Measures the resources of one agent's machine. The agent calls `facts` and `sweep` every few seconds."""
 
     def __init__(
         self, context: AgentContext, gpus: Scanner, held_gpus: Callable[[], Mapping[str, Collection[str]]]
     ) -> None:
-        """`held_gpus` returns the GPUs that jobs of this node have, with these jobs."""
+        """Create the monitor. `held_gpus` returns the jobs on each GPU that is in use on this node."""
         self.suspects = SuspectGpus()
-        #: all GPUs as of the last scan, for /metrics
+        #: Telemetry of all GPUs as of the last scan, for /metrics.
         self.telemetry: tuple[Telemetry, ...] = ()
         self._held_gpus = held_gpus
-        #: the GPU of an Apple machine, which NVML does not know
+        #: The GPU of an Apple machine, which NVML does not detect.
         self._metal: tuple[Gpu, ...] = ()
-        #: each GPU as it was last reported
+        #: The last reported state of each GPU, by UUID.
         self._reported: dict[str, Gpu] = {}
         self._disk_free_bytes = 0
-        #: CPU and RAM as they were last reported, and when they were measured
+        #: The last reported CPU and RAM load, and the time at which it was measured.
         self.load: MachineLoad | None = None
         self._loaded_s = 0.0
         self._context = context
@@ -61,22 +62,25 @@ class NodeFacts:
         self._scan = Scan()
         self._scanned_s = 0.0
         self._swept_s = 0.0
-        #: memory in use while no job of ours had the GPU
+        #: Baseline memory use of each GPU while none of this node's jobs was using it.
         self._idle_bytes: dict[str, int] = {}
-        #: None: the pids of the driver are those of this process's namespace
+        #: None outside a container, where the GPU driver's PIDs are valid in this process's PID namespace.
         self._foreign_programs = health.ForeignPrograms() if health.in_container() else None
-        #: GPUs whose memory is not free since their job ended, and when that was
+        #: GPUs whose memory has not been freed since their job finished, with the time at which the job finished.
         self._settling: dict[str, float] = {}
-        #: those of them whose time was over when the last scan began; only a scan can show that memory is not free
+        #: GPUs in `_settling` that had timed out when the last scan started. Only a scan can show that memory is still
+        #: in use.
         self._overdue: frozenset[str] = frozenset()
 
     @property
     def unsettled(self) -> frozenset[str]:
-        """GPUs on which nothing may start: their memory is not free yet, or they are suspect and not drained yet."""
+        """The GPUs on which no job may start, because their memory is not yet free or they are suspect but not yet
+        drained.
+        """
         return frozenset(self._settling) | frozenset(self.suspects.doubts)
 
     def first_facts(self) -> PeerFacts:
-        """The facts to join with, after a first scan of the GPUs. Blocks."""
+        """Scan the GPUs for the first time, and return the node facts to send when joining the cluster. Blocking."""
         facts, options = self._context.driver.facts(), self._context.options
         self._base = PeerFacts(
             hostname=facts.hostname,
@@ -104,7 +108,7 @@ class NodeFacts:
         return max(cores - options.reserve_cpus, 1) if self._context.cpus else cores
 
     async def facts(self) -> PeerFacts:
-        """The present facts. Scans the GPUs when it is time, or while their memory should become free."""
+        """Return the current node facts. Scan the GPUs if a scan is due or a GPU's memory has yet to be freed."""
         now, settling = self._context.clock.boot_s(), dict(self._settling)
         self._overdue = frozenset(uuid for uuid, since in settling.items() if now - since >= GPU_SETTLE_S)
         if settling or now - self._scanned_s >= self._context.options.gpu_scan_every_s:
@@ -112,7 +116,7 @@ class NodeFacts:
         return await self._context.on_disk(self._facts)
 
     def ended(self, gpus: Collection[str]) -> None:
-        """The last job on these GPUs has ended; they are used again when their memory is free."""
+        """Record that the last job on these GPUs has finished. The GPUs are reused once their memory is free."""
         for uuid in gpus:
             self._settling.setdefault(uuid, self._context.clock.boot_s())
 
@@ -121,8 +125,10 @@ class NodeFacts:
         shortages = (floor.shortage(disk.free_bytes, disk.total_bytes, was_low) for disk in disks)
         self._low_disk = next(filter(None, shortages), "")
         if bool(self._low_disk) != was_low:
-            log.warning("event=disk_low peer=%s detail=%s", self._context.peer, self._low_disk or "there is room again")
-        # Without the figures, since every changed byte would be a new fact to send.
+            log.warning(
+                "event=disk_low peer=%s detail=%s", self._context.peer, self._low_disk or "disk space recovered"
+            )
+        # Omit the byte counts, because every change in free space would otherwise have to be sent to the cluster.
         not_ready = self._low_disk.partition(":")[0]
         self._measure_load()
         step = max(self._base.disk_bytes // 50, host.GIB)
@@ -137,86 +143,95 @@ class NodeFacts:
         )
 
     def _measure_load(self) -> None:
-        """Measure CPU and RAM when it is time. Releases below feature level 2 could not read them."""
+        """Measure the CPU and RAM load if due. Nodes cannot decode these values below feature level 2."""
         now, state = self._context.clock.boot_s(), self._context.replica.live_state()
         if now - self._loaded_s < LOAD_EVERY_S or state is None or state.cluster.feature_level < 2:
             return
         self._loaded_s = now
         load = self._context.driver.load()
         if load is not None:
-            busy, free, step = round(load.cpu_busy_percent), load.ram_free_bytes, max(self._base.ram_bytes // 20, 1)
-            last = self.load or MachineLoad(0, 0)
+            cpu_percent, ram_free_bytes, step = (
+                round(load.cpu_busy_percent),
+                load.ram_free_bytes,
+                max(self._base.ram_bytes // 20, 1),
+            )
+            previous_load = self.load or MachineLoad(0, 0)
             self.load = MachineLoad(
-                health.round_to_step(last.cpu_busy_percent, busy, CPU_STEP_PERCENT),
-                health.round_to_step(last.ram_free_bytes, free, step, up=False),
+                health.round_to_step(previous_load.cpu_busy_percent, cpu_percent, CPU_STEP_PERCENT),
+                health.round_to_step(previous_load.ram_free_bytes, ram_free_bytes, step, up=False),
             )
 
     def _with_fault(self, gpu: Gpu) -> Gpu:
         if gpu.fault or not self._is_late(gpu.uuid):
             return gpu
-        return replace(gpu, fault="memory: what an ended job used has not come back")
+        return replace(gpu, fault="memory: GPU memory of a finished job has not been freed")
 
     def _scan_gpus(self, settling: frozenset[str], held: Mapping[str, Collection[str]] | None) -> None:
-        """Scan the GPUs; blocks on the driver. `held` are those of our jobs, None when that is not known yet."""
+        """Scan the GPUs, blocking on the driver. `held` maps GPUs to this node's jobs, or is None if not yet known."""
         scan = self._gpus.scan()
         if not scan.gpus:
             scan = Scan(self._metal, absent=scan.absent)
         self._scan, self._scanned_s = scan, self._context.clock.boot_s()
         readings = scan.readings or {}
-        seen = []
+        telemetry = []
         for gpu in scan.gpus:
             reading = readings.get(gpu.uuid)
             busy = held is None or gpu.uuid in held or gpu.uuid in settling
-            foreign = self._foreign_bytes(gpu.uuid, reading, busy) if reading else 0
-            self._reported[gpu.uuid] = health.reported_gpu(gpu, reading, foreign, self._reported.get(gpu.uuid))
+            foreign_bytes = self._foreign_bytes(gpu.uuid, reading, busy) if reading else 0
+            self._reported[gpu.uuid] = health.reported_gpu(gpu, reading, foreign_bytes, self._reported.get(gpu.uuid))
             if reading is not None:
-                self._settle(gpu.uuid, reading.used_bytes - foreign, gpu.uuid in settling)
+                self._settle(gpu.uuid, reading.used_bytes - foreign_bytes, gpu.uuid in settling)
                 self.suspects.clocks(gpu.uuid, reading.slowdown)
             elif gpu.uuid in settling and not gpu.fault:
-                self._settling.pop(gpu.uuid, None)  # without a reading there is nothing to wait for
-            jobs = self._memory_of_jobs(reading, foreign, (held or {}).get(gpu.uuid, ())) if reading else {}
-            seen.append(Telemetry(gpu, reading, foreign, gpu.uuid in self._settling, jobs))
+                self._settling.pop(gpu.uuid, None)  # Without a memory reading, there is nothing to wait for.
+            memory_by_job = (
+                self._memory_of_jobs(reading, foreign_bytes, (held or {}).get(gpu.uuid, ())) if reading else {}
+            )
+            telemetry.append(Telemetry(gpu, reading, foreign_bytes, gpu.uuid in self._settling, memory_by_job))
         for device, xid in scan.xids:
             for gpu in scan.gpus:
                 if device in (gpu.uuid, gpu.part_of):
                     self.suspects.event(gpu.uuid, xid)
-        known = {gpu.uuid for gpu in scan.gpus}
-        for uuid in settling - known:
-            self._settling.pop(uuid, None)  # the device was removed; stop tracking it
-        self._reported = {uuid: gpu for uuid, gpu in self._reported.items() if uuid in known}
-        self.telemetry = tuple(seen)
+        present_uuids = {gpu.uuid for gpu in scan.gpus}
+        for uuid in settling - present_uuids:
+            self._settling.pop(uuid, None)  # The device was removed.
+        self._reported = {uuid: gpu for uuid, gpu in self._reported.items() if uuid in present_uuids}
+        self.telemetry = tuple(telemetry)
 
     def _memory_of_jobs(self, reading: GpuReading, foreign: int, holders: Collection[str]) -> dict[str, int]:
-        """GPU memory by job. The driver's pids mean nothing in a container."""
-        jobs, known = self._context.data_dir / "jobs", self._foreign_programs is None
+        """Return the GPU memory used by each job. The GPU driver's PIDs are ignored in a container, where they are
+        invalid.
+        """
+        jobs_dir, pids_are_valid = self._context.data_dir / "jobs", self._foreign_programs is None
         return health.memory_of_jobs(
-            reading, foreign, holders, lambda pid: health.job_of(pid, jobs) if known and holders else ""
+            reading, foreign, holders, lambda pid: health.job_of(pid, jobs_dir) if pids_are_valid and holders else ""
         )
 
     def _foreign_bytes(self, uuid: str, reading: GpuReading, busy: bool) -> int:
-        """GPU memory of other programs. `busy`: a job of ours has the GPU, or its memory is not free yet."""
-        jobs = self._context.data_dir / "jobs"
+        """Return the GPU memory used by other processes. `busy` means that a job uses the GPU or has yet to free it."""
+        jobs_dir = self._context.data_dir / "jobs"
         if self._foreign_programs is None:
-            return health.foreign_memory(reading, lambda pid: bool(health.job_of(pid, jobs)), busy)
-        # No process of an ended job lives that long: what remains was started by others during the job.
-        foreign = self._foreign_programs.seen(uuid, reading, busy and not self._is_late(uuid))
-        return health.foreign_memory(reading, lambda pid: pid not in foreign, busy)
+            return health.foreign_memory(reading, lambda pid: bool(health.job_of(pid, jobs_dir)), busy)
+        # A finished job's processes do not outlive the timeout, so any that remain were started by others during the
+        # job.
+        foreign_pids = self._foreign_programs.seen(uuid, reading, busy and not self._is_late(uuid))
+        return health.foreign_memory(reading, lambda pid: pid not in foreign_pids, busy)
 
     def _is_late(self, uuid: str) -> bool:
-        """Whether the memory of an ended job should be free by now and is not."""
+        """Return whether a GPU still has memory in use that a finished job should have freed by now."""
         return uuid in self._overdue and uuid in self._settling
 
-    def _settle(self, uuid: str, ours: int, settling: bool) -> None:
-        """Note the memory in use on a GPU; it is free when that is as low as before the job."""
+    def _settle(self, uuid: str, used_bytes: int, settling: bool) -> None:
+        """Record a GPU's memory use. The GPU counts as free once its use has returned to the level before the job."""
         if not settling:
-            self._idle_bytes[uuid] = min(ours, self._idle_bytes.get(uuid, ours))
-        elif ours <= self._idle_bytes.get(uuid, 0) + GPU_SLACK_BYTES:
+            self._idle_bytes[uuid] = min(used_bytes, self._idle_bytes.get(uuid, used_bytes))
+        elif used_bytes <= self._idle_bytes.get(uuid, 0) + GPU_SLACK_BYTES:
             self._settling.pop(uuid, None)
 
     async def sweep(self, logs: Logs, held: Sequence[tuple[str, Path]]) -> None:
-        """Have suspect GPUs drained, and from time to time delete old job directories and checkpoints.
+        """Ask the cluster to drain suspect GPUs, and periodically delete old job directories and checkpoints.
 
-        `held` has the items and directories of jobs that are not over.
+        `held` lists the work ID and directory of each unfinished job.
         """
         context, options = self._context, self._context.options
         now = context.clock.boot_s()
@@ -225,27 +240,27 @@ class NodeFacts:
             if now - self._swept_s < SWEEP_EVERY_S:
                 return
             self._swept_s = now
-            works, folders = [work for work, _ in held], [folder for _, folder in held]
-            old = await context.on_disk(logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes)
-            old += await context.on_disk(sweep_checkpoints, context.data_dir, works, options.checkpoints_kept_s)
+            work_ids, folders = [work for work, _ in held], [folder for _, folder in held]
+            deleted = await context.on_disk(logs.sweep, folders, options.logs_kept_s, options.logs_kept_bytes)
+            deleted += await context.on_disk(sweep_checkpoints, context.data_dir, work_ids, options.checkpoints_kept_s)
             if context.projects is not None:
                 await context.projects.delete_unused(0.0 if self._low_disk else options.checkpoints_kept_s)
         except (ReplicaError, OSError) as error:
             log.warning("event=maintenance_waits error=%s", error)
             return
-        if old:
-            log.info("event=old_files_deleted folders=%d", len(old))
+        if deleted:
+            log.info("event=old_files_deleted folders=%d", len(deleted))
 
     async def _drain_suspects(self) -> None:
-        """Have the cluster drain suspect GPUs."""
+        """Ask the cluster to drain suspect GPUs."""
         if failed := self.suspects.to_compare():
             blamed = await self._context.read(partial(devices_to_blame, peer=self._context.peer, failed=failed))
             self.suspects.blame(blamed)
         if not self.suspects.doubts:
             return
-        while_ms = self._context.timing.gpu_suspect_ms
+        duration_ms = self._context.timing.gpu_suspect_ms
         drains = [
-            DrainGpu(self._context.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else while_ms)
+            DrainGpu(self._context.peer, uuid, True, doubt.reason, 0 if doubt.until_lifted else duration_ms)
             for uuid, doubt in self.suspects.doubts.items()
         ]
         await self._context.propose(drains)

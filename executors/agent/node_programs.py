@@ -1,8 +1,8 @@
-"""`NodePrograms`: what a node tells the cluster of programs, so that it gets no item that cannot run there.
+"""`NodePrograms`: reports the templates and code versions that cannot run on a node, so the scheduler avoids them.
 
-A template whose tree or program is missing is named until that is there, or the template changes. Where that cannot be
-seen, as with a build, one item tries again after a while, and each time after twice as long. A version whose
-packed code could not be fetched is tried again as soon as another node holds it.
+A template whose directory or executable is missing is reported until the path exists or the template changes. If
+recovery cannot be detected, as with a failed build, one work item is retried with exponential backoff. A code version
+whose archive could not be fetched is retried as soon as another node has a copy.
 """
 
 from __future__ import annotations
@@ -17,34 +17,38 @@ from statemachine.queries import ResolvedInput
 from statemachine.settings.templates import Template
 from statemachine.state import State
 
-#: the feature level from which nodes tell it
+#: Minimum feature level at which nodes report which programs they can run.
 TOLD_LEVEL = 3
-#: before something that failed is tried again, the first time and at most
+#: Initial and maximum delay before a failed template or code version is retried.
 PAUSE_S, LONGEST_PAUSE_S = 60.0, 14_400.0
-#: of a reason
+#: Maximum length of a reported reason.
 MAX_CHARS = 500
 
 
 @dataclass(slots=True)
 class Lack:
-    """Why something cannot run here, and when that may be over."""
+    """The reason why a template or code version cannot run on this node, and when to retry it."""
 
     why: str
     template: Template | None
-    #: one of these is there again
+    #: The problem is resolved as soon as any of these paths exists.
     paths: Sequence[str]
     times: int
     until_s: float
 
 
 class NodePrograms:
-    """Belongs to the agent's loop. `tell` is called when the cluster should know something at once."""
+    """Tracks the programs that cannot run on this node. Use it only from the agent's event loop.
+
+    `tell` is called when a change should be sent to the cluster immediately.
+    """
 
     def __init__(self, tell: Callable[[], None] = lambda: None) -> None:
         self._tell = tell
-        #: by the name of a template or the digest of a version; stays after `until_s`, since it counts
+        #: Failures by template name or version digest. An entry is kept after `until_s`, because it holds the failure
+        #: count.
         self._lacks: dict[str, Lack] = {}
-        #: by the digest of a version that could not be fetched: the nodes that were known to have it
+        #: For each version that could not be fetched, by digest: the nodes that were known to store it.
         self._failed_sources: dict[str, set[str]] = {}
 
     def failed(
@@ -57,36 +61,36 @@ class NodePrograms:
         *,
         lasting: bool = False,
     ) -> None:
-        """Something cannot run here; `lasting`: until `look` finds a change."""
-        last = self._lacks.get(name)
-        if last is not None and now_s < last.until_s:
-            return  # they were tried together
-        times = last.times + 1 if last is not None else 0
-        until_s = math.inf if lasting else now_s + min(PAUSE_S * 2**times, LONGEST_PAUSE_S)
-        self._lacks[name] = Lack(why[:MAX_CHARS], template, paths, times, until_s)
+        """Record that a template or version cannot run here. With `lasting`, wait until `look` detects a change."""
+        previous = self._lacks.get(name)
+        if previous is not None and now_s < previous.until_s:
+            return  # Concurrent jobs that fail for the same reason count as one failure.
+        failure_count = previous.times + 1 if previous is not None else 0
+        until_s = math.inf if lasting else now_s + min(PAUSE_S * 2**failure_count, LONGEST_PAUSE_S)
+        self._lacks[name] = Lack(why[:MAX_CHARS], template, paths, failure_count, until_s)
         self._tell()
 
     def not_fetched(self, packed: ResolvedInput) -> None:
-        """Record that none of the sources of a version delivered it."""
+        """Record that a code version could not be fetched from any of its sources."""
         self._failed_sources[packed.digest] = _sources(packed)
 
     def retry_fetches(self, state: State) -> None:
-        """End the pause of each version that has gained a source since it could not be fetched."""
-        for digest, before in list(self._failed_sources.items()):
-            now = self._failed_sources[digest] = _sources(queries.resolve(state, "", digest))
-            if now - before:
+        """Cancel the retry delay of each code version that has gained a source since its fetch failed."""
+        for digest, previous_sources in list(self._failed_sources.items()):
+            current_sources = self._failed_sources[digest] = _sources(queries.resolve(state, "", digest))
+            if current_sources - previous_sources:
                 del self._failed_sources[digest]
                 self._lacks.pop(digest, None)
 
     def told(self, now_s: float) -> dict[str, str]:
-        """What the cluster should know."""
-        return {name: lack.why for name, lack in sorted(self._lacks.items()) if now_s < lack.until_s}
+        """Return the failure reason of each template and code version that currently cannot run on this node."""
+        return {name: failure.why for name, failure in sorted(self._lacks.items()) if now_s < failure.until_s}
 
     def look(self, templates: Mapping[str, Template]) -> None:
-        """Forget what is there again, or was changed. Blocks on the disk, on any thread."""
-        for name, lack in list(self._lacks.items()):
-            changed = lack.template is not None and templates.get(name) != lack.template
-            if changed or any(map(os.path.exists, lack.paths)):
+        """Clear failures whose missing path now exists or whose template has changed. Blocking and thread-safe."""
+        for name, failure in list(self._lacks.items()):
+            changed = failure.template is not None and templates.get(name) != failure.template
+            if changed or any(map(os.path.exists, failure.paths)):
                 self._lacks.pop(name, None)
 
 

@@ -1,4 +1,4 @@
-"""Runs a short Python script the way a job runs: in a job directory, under a shim, through the machine's driver."""
+"""Runs a probe (a short Python script) like a job: in a job directory, under a shim, through the machine's driver."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ from executors.storage.file_copies import remove_tree
 from executors.text.files import BadText
 from statemachine.settings.templates import Template
 
-#: A probe has no use for a grace period, so its lease only has to outlast its timeout by the shim's margin.
+#: A probe needs no grace period, so its lease only has to exceed its timeout by the shim's safety margin.
 LEASE_MARGIN_S = 1.0
 MAX_OUTPUT_LINES = 20
 
 
 class ProbeError(Exception):
-    """The reason why a probe did not complete."""
+    """A probe did not complete. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeRunner:
-    """Runs probes on one machine. They take no slot, and the cluster does not know them."""
+    """Runs probes on one machine. Probes do not occupy a job slot and are not recorded in the cluster state."""
 
     driver: Driver
     data_dir: Path
-    #: the cores that jobs may use; empty: any
+    #: CPU cores that jobs may use. Empty means all cores.
     cpus: tuple[int, ...] = ()
     env_file: Path | None = None
-    #: the interpreter of the scripts; empty: the one that `{python}` names in a template
+    #: Python interpreter for the scripts. Default: the interpreter that `{python}` expands to in a template.
     python: str = ""
 
     async def run(self, script: str, timeout_s: float, env: Mapping[str, str] | None = None) -> str:
@@ -50,12 +50,12 @@ class ProbeRunner:
                 return await self._run(folder, script, timeout_s, env or {})
         except ProbeError:
             raise
-        except Exception as error:  # finding the failures that nobody foresaw is the purpose of a probe
+        except Exception as error:  # The purpose of a probe is to find unexpected failures.
             if timeout.expired():
                 raise ProbeError(f"the test job did not finish within {timeout_s:g} s") from error
             raise ProbeError(f"the test job did not start: {type(error).__name__}: {error}") from error
         finally:
-            with contextlib.suppress(OSError):  # the sweep of old job directories deletes what remains
+            with contextlib.suppress(OSError):  # The periodic cleanup of job directories deletes any leftovers.
                 await self.driver.clear(folder, checkpoint=name)
                 remove_tree(folder.path)
 
@@ -78,7 +78,8 @@ class ProbeRunner:
         try:
             await self.driver.wait(folder.path, process)
         except asyncio.CancelledError:
-            with contextlib.suppress(OSError, TimeoutError):  # the lease ends it otherwise
+            # If this fails, the probe is stopped when its lease expires.
+            with contextlib.suppress(OSError, TimeoutError):
                 async with asyncio.timeout(LEASE_MARGIN_S):
                     await asyncio.create_task(self.driver.end(folder.path, process))
             raise
@@ -92,15 +93,15 @@ class ProbeRunner:
         try:
             return secrets_file.read(self.env_file) if self.env_file is not None else {}
         except BadText:
-            return {}  # the agent reports an unreadable file separately
+            return {}  # The agent reports an unreadable file separately.
 
 
 def _output(folder: Path) -> str:
     """Return the last line of a finished probe's output. Raises ProbeError if the probe failed."""
     record = shim_client.exit_record(folder)
     if record is None:
-        reason = _error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "it printed nothing"
-        raise ProbeError(f"the shim of the test job ended without an exit record: {reason}")
+        reason = _error_line(tail_file(folder, "shim", MAX_OUTPUT_LINES)) or "no output"
+        raise ProbeError(f"the test job's shim exited without recording an exit status: {reason}")
     if record.error:
         raise ProbeError(record.error)
     if record.code or record.signal:
@@ -111,7 +112,7 @@ def _output(folder: Path) -> str:
 
 
 def _error_line(text: str) -> str:
-    """Return the line that names the error. After a fatal error, Python prints its threads below that line."""
+    """Return the last line that mentions an error. After a fatal error, Python prints a thread dump below that line."""
     return next((line for line in reversed(text.splitlines()) if "Error" in line), _last_line(text))
 
 

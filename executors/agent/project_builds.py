@@ -1,10 +1,10 @@
-"""`ProjectBuilds`: the versions of projects that this node has unpacked and built, for its jobs to copy.
+"""`ProjectBuilds`: the code versions that this node has unpacked and built, from which jobs copy their files.
 
-    <data>/projects/NAME/tree     the files, and what the build made; at this place for good, since environments know it
-    <data>/projects/NAME/build    the build as a job of its own: order, logs, exit record
-    <data>/projects/NAME/ready    written last: without it all that is made anew; its time is that of the last use
+    <data>/projects/NAME/tree     source files and build outputs; never moved, because environments embed the path
+    <data>/projects/NAME/build    the build's job directory: shim instructions, logs and exit record
+    <data>/projects/NAME/ready    written last; if missing, the version is rebuilt; its mtime is the time of last use
 
-A build runs under a shim like a job. So a node that ends, or dies, leaves nothing of it behind.
+A build runs under a shim like a job, so no build process is left running if the node stops or crashes.
 """
 
 from __future__ import annotations
@@ -40,22 +40,25 @@ from statemachine.settings.projects import ProjectVersion
 
 log = logging.getLogger(__name__)
 
-#: how long a build may take
+#: Timeout for one build.
 BUILD_S = 3_600.0
-#: its shim ends it when this node has not renewed its lease for so long
+#: Lease duration and renewal interval. The shim stops a build whose lease this node does not renew.
 LEASE_S, RENEW_S = 120.0, 10.0
 GONE = ".gone"
 
 
 class Ready(Struct, frozen=True):
-    """The file `ready`."""
+    """The contents of the `ready` file, which marks a completed build."""
 
     digest: str
     size_bytes: int
 
 
 class ProjectBuilds:
-    """Belongs to the agent's loop. `in_use` returns the versions of the jobs that are not over."""
+    """Builds and caches code versions. Use it only from the agent's event loop.
+
+    `in_use` returns the versions that unfinished jobs use.
+    """
 
     def __init__(
         self,
@@ -75,139 +78,143 @@ class ProjectBuilds:
         self._in_use = in_use
         self._alone = asyncio.Lock()
         self._making: dict[str, asyncio.Task[Path]] = {}
-        #: by the name of the folder
+        #: Completed builds, by directory name.
         self._ready: dict[str, Ready] = {}
 
     @property
     def ready(self) -> set[str]:
-        """The versions that jobs can begin with at once."""
-        return {one.digest for one in self._ready.values()}
+        """The digests of the code versions that are built and ready for jobs."""
+        return {build.digest for build in self._ready.values()}
 
     @property
     def size_bytes(self) -> int:
-        return sum(one.size_bytes for one in self._ready.values())
+        return sum(build.size_bytes for build in self._ready.values())
 
     def find(self) -> None:
-        """Find what earlier processes of this node have built; blocks."""
+        """Load the builds that earlier processes of this node completed. Blocking."""
         process_control.private_dir(self._root)
         for path in self._root.glob("*/ready"):
             with contextlib.suppress(OSError, msgspec.MsgspecError):
                 self._ready[path.parent.name] = msgspec.json.decode(path.read_bytes(), type=Ready)
 
     async def tree(self, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
-        """The built files of a version. Who asks for one that is being made waits for that; it is never made twice.
+        """Return the directory of a built code version, building it if necessary. Concurrent callers share one build.
 
-        Raises BuildFailed, BadTree, OSError, and what `fetch` raises, which gets the packed file.
+        `fetch` returns the path of the version's archive. Raises BuildFailed, BadTree, OSError and any exception from
+        `fetch`.
         """
         name = f"{version.digest[:16]}-{crc32(msgspec.json.encode(version.build)):08x}"
-        making = self._making.get(name)
-        if making is None:
-            making = self._making[name] = asyncio.create_task(self._tree(name, version, fetch), name=f"build of {name}")
-            making.add_done_callback(partial(self._made, name))
-        return await asyncio.shield(making)
+        build_task = self._making.get(name)
+        if build_task is None:
+            build_task = self._making[name] = asyncio.create_task(
+                self._tree(name, version, fetch), name=f"build of {name}"
+            )
+            build_task.add_done_callback(partial(self._made, name))
+        return await asyncio.shield(build_task)
 
-    def _made(self, name: str, making: asyncio.Task[Path]) -> None:
+    def _made(self, name: str, build_task: asyncio.Task[Path]) -> None:
         del self._making[name]
-        if not making.cancelled() and (error := making.exception()) is not None:
+        if not build_task.cancelled() and (error := build_task.exception()) is not None:
             log.warning("event=project_not_built version=%s error=%s", name, error)
 
     async def _tree(self, name: str, version: ProjectVersion, fetch: Callable[[], Awaitable[Path]]) -> Path:
         folder = self._root / name
         if name not in self._ready or not await on_thread(self._disk, (folder / "ready").exists):
             self._ready.pop(name, None)
-            await fetch()  # while others are built
+            await fetch()  # Download while other versions are being built.
             async with self._alone:
-                packed = await fetch()  # it may have had to make room meanwhile
+                packed = await fetch()  # The archive may have been evicted in the meantime.
                 await on_thread(self._disk, self._clear, folder)
                 try:
                     await on_thread(self._disk, packed_tree.unpack, packed, folder / "tree")
                     await self._build(folder, version)
                     self._ready[name] = await on_thread(self._disk, _finish, folder, version)
                 except (BuildFailed, BadTree, OSError):
-                    await on_thread(self._disk, remove_tree, folder / "tree")  # its log stays until the next time
+                    # Keep the build log until the next attempt.
+                    await on_thread(self._disk, remove_tree, folder / "tree")
                     raise
             log.info("event=project_built version=%s bytes=%d", name, self._ready[name].size_bytes)
         await on_thread(self._disk, os.utime, folder / "ready")
         return folder / "tree"
 
     async def _build(self, folder: Path, version: ProjectVersion) -> None:
-        """Run the build to its end, or end it with this task. Raises BuildFailed and OSError."""
-        place, clock = folder / "build", self._clock
-        bare = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
+        """Run the build to completion, or stop it if this task is cancelled. Raises BuildFailed and OSError."""
+        build_dir, clock = folder / "build", self._clock
+        base_env = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
         order = ShimOrder(
-            # Not in the tree: the project may have packages that are called like those of the node.
+            # Run outside the project directory, whose package names may shadow the node's own packages.
             argv=(sys.executable, "-m", project_build.__name__, str(folder / "tree"), version.python, *version.build),
-            env={**bare, "RINGRIFT_JOB_DIR": str(place)},
-            cwd=str(place),
+            env={**base_env, "RINGRIFT_JOB_DIR": str(build_dir)},
+            cwd=str(build_dir),
             nice=19,
             grace_s=5.0,
         )
-        await on_thread(self._disk, place.mkdir, mode=0o700)
-        until_s, why = clock.boot_s() + BUILD_S, ""
+        await on_thread(self._disk, build_dir.mkdir, mode=0o700)
+        deadline_s, abort_reason = clock.boot_s() + BUILD_S, ""
         lease_ends_s = clock.boot_s() + LEASE_S
-        process = await on_thread(self._disk, shim_client.start, place, order, lease_ends_s, self._boot_id)
-        ended = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
+        process = await on_thread(self._disk, shim_client.start, build_dir, order, lease_ends_s, self._boot_id)
+        exit_task = asyncio.ensure_future(shim_client.wait_for_end(process, self._boot_id))
         try:
-            while not ended.done() and not (why := await on_thread(self._disk, self._why_not, until_s)):
-                await on_thread(self._disk, shim_client.renew, place, clock.boot_s() + LEASE_S)
-                await asyncio.wait([ended], timeout=RENEW_S)
+            while not exit_task.done() and not (abort_reason := await on_thread(self._disk, self._why_not, deadline_s)):
+                await on_thread(self._disk, shim_client.renew, build_dir, clock.boot_s() + LEASE_S)
+                await asyncio.wait([exit_task], timeout=RENEW_S)
         finally:
-            if not ended.done():
-                ended.cancel()
-                await on_thread(self._disk, process_control.end, process, place, self._boot_id)
-        found = await on_thread(self._disk, shim_client.exit_record, place)
-        if why:
-            raise BuildFailed(f"its build was ended, {why}; {place}/stdout.log has its output")
-        if found is None or found.code or found.signal:
-            said = await on_thread(self._disk, (place / "stderr.log").read_text, "utf-8", "replace")
-            raise BuildFailed(said.strip() or "its build was killed")
+            if not exit_task.done():
+                exit_task.cancel()
+                await on_thread(self._disk, process_control.end, process, build_dir, self._boot_id)
+        exit_record = await on_thread(self._disk, shim_client.exit_record, build_dir)
+        if abort_reason:
+            raise BuildFailed(f"the build was stopped: {abort_reason}; see {build_dir}/stdout.log for its output")
+        if exit_record is None or exit_record.code or exit_record.signal:
+            stderr = await on_thread(self._disk, (build_dir / "stderr.log").read_text, "utf-8", "replace")
+            raise BuildFailed(stderr.strip() or "the build was killed")
 
-    def _why_not(self, until_s: float) -> str:
-        """Why a build must not go on; blocks."""
-        if self._clock.boot_s() >= until_s:
-            return f"since it took more than {BUILD_S / 60:.0f} min"
+    def _why_not(self, deadline_s: float) -> str:
+        """Return the reason to abort a build (timeout or low disk space), or an empty string. Blocking."""
+        if self._clock.boot_s() >= deadline_s:
+            return f"timed out after {BUILD_S / 60:.0f} min"
         usage = shutil.disk_usage(self._root)
         return self._disk_floor.shortage(usage.free, usage.total)
 
     def _clear(self, folder: Path) -> None:
-        """End and delete what is left of a build that did not end well; blocks."""
-        place = folder / "build"
-        if found := process_control.find_shim(place, self._boot_id):
-            process_control.end(found, place, self._boot_id)
-        if place.exists():
-            process_control.end_leftovers(place, self._boot_id)
+        """Kill the remaining processes of a build and delete its directory. Blocking."""
+        build_dir = folder / "build"
+        if shim_process := process_control.find_shim(build_dir, self._boot_id):
+            process_control.end(shim_process, build_dir, self._boot_id)
+        if build_dir.exists():
+            process_control.end_leftovers(build_dir, self._boot_id)
         remove_tree(folder)
 
     async def delete_unused(self, unused_s: float = 0.0) -> int:
-        """Delete versions that no job here uses, and that none has used for so long; returns how many."""
-        gone, in_use, before_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
+        """Delete the versions that no job has used for `unused_s` seconds, and return how many were deleted."""
+        to_delete, in_use, cutoff_s = [], self._in_use(), self._clock.wall_ms() / 1000 - unused_s
         for path in [*self._root.iterdir()] if self._root.exists() else []:
-            known = self._ready.get(path.name)
-            if path.name in self._making or (known is not None and known.digest in in_use):
+            build = self._ready.get(path.name)
+            if path.name in self._making or (build is not None and build.digest in in_use):
                 continue
             with contextlib.suppress(OSError):
-                if (path / "ready" if known else path).stat().st_mtime <= before_s:
-                    # Renamed at once: a job that comes meanwhile makes it anew.
-                    gone.append(path if path.suffix == GONE else path.rename(path.with_suffix(GONE)))
+                if (path / "ready" if build else path).stat().st_mtime <= cutoff_s:
+                    # Rename immediately, so that a job that arrives during the deletion rebuilds the version.
+                    to_delete.append(path if path.suffix == GONE else path.rename(path.with_suffix(GONE)))
                     self._ready.pop(path.name, None)
-        for path in gone:
+        for path in to_delete:
             await on_thread(self._disk, self._clear, path)
-        return len(gone)
+        return len(to_delete)
 
     async def close(self) -> None:
-        """End what is being built."""
-        making = list(self._making.values())
-        for one in making:
-            one.cancel()
-        await asyncio.gather(*making, return_exceptions=True)
+        """Cancel all builds in progress."""
+        build_tasks = list(self._making.values())
+        for task in build_tasks:
+            task.cancel()
+        await asyncio.gather(*build_tasks, return_exceptions=True)
 
 
 def _finish(folder: Path, version: ProjectVersion) -> Ready:
-    """Check and measure a built version, and say that it is ready; blocks. Raises BuildFailed and OSError."""
+    """Validate a build, measure its size and write its `ready` file. Blocking. Raises BuildFailed and OSError."""
     tree = folder / "tree"
     if version.python and not os.access(tree / version.python, os.X_OK):
-        raise BuildFailed(f"its build leaves no program {version.python}")
+        raise BuildFailed(f"the build did not create the executable {version.python}")
     sizes = (Path(root, name).lstat().st_size for root, _, names in os.walk(tree) for name in names)
-    made = Ready(version.digest, sum(sizes))
-    write_atomically(folder / "ready", msgspec.json.encode(made))
-    return made
+    marker = Ready(version.digest, sum(sizes))
+    write_atomically(folder / "ready", msgspec.json.encode(marker))
+    return marker

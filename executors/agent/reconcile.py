@@ -1,22 +1,22 @@
-"""What to do so that this machine looks like the committed jobs. Pure, except for `StartLimits`.
+"""Plans the actions that reconcile local jobs with the cluster's assignments. Only `StartLimits` has state.
 
-    committed        here            action
-    run              nothing         start it if there is room, else wait
-    run, "running"   nothing         report it as lost: no process survived
-    run              preparing       -
-    run              running         stop it when it has run longer than it may, else -
-    run              waiting         start it again when it is due and there is room; report its failure when it may not
-                                     start here any more; else -
-    stop             nothing         hand it back
-    stop             preparing       cancel it and hand it back
-    stop             running         stop it with its grace
-    stop             waiting         report its failure
-    anything         stopping        kill it when the grace is long over
-    anything         ended, reported -
-    another node's   anything        kill it and forget it; its files stay unpublished
-    anything         just ordered    -
+    desired state    local phase      action
+    run              absent           start the job if there is capacity, otherwise wait
+    run, "running"   absent           report the job as lost, because none of its processes survived
+    run              preparing        none
+    run              running          stop the job if it has exceeded its timeout
+    run              waiting          restart the job when it is due and there is capacity; report its failure if it
+                                      can no longer restart on this node
+    stop             absent           release the job back to the cluster
+    stop             preparing        cancel the preparation and release the job
+    stop             running          stop the job gracefully
+    stop             waiting          report the job's failure
+    any              stopping         kill the job if it is well past its grace period
+    any              ended, reported  none
+    not assigned     any              kill and discard the job without publishing its files
+    any              just signalled   none
 
-Doing nothing is always safe: the next pass sees the rest.
+Taking no action is always safe, because the next reconciliation pass handles any remaining work.
 """
 
 from __future__ import annotations
@@ -33,84 +33,84 @@ from statemachine.settings import Timing
 from statemachine.state import State
 from statemachine.types import PeerFacts
 
-#: how long after its time a shim may take to end its program before the agent kills both
+#: Extra time that a shim has to stop its job after the deadline, before the agent kills both.
 OVERDUE_S = 5.0
-#: a node whose view is older than this, and than three heartbeats, gets no new jobs
+#: A node gets no new jobs if its view of the cluster is older than both this limit and three heartbeat intervals.
 STALE_VIEW_S = 10.0
-STALE_VIEW = "its view of the cluster has not been current for a while"
-#: the longest reason that the facts of a peer carry
+STALE_VIEW = "the node's view of the cluster state is out of date"
+#: Maximum length of the `not_ready` reason in a node's facts.
 MAX_REASON_CHARS = 256
 
 
 class Phase(StrEnum):
-    """How far a job on this machine is."""
+    """The lifecycle phase of a job on this machine."""
 
-    #: inputs are being fetched, nothing runs yet
+    #: Inputs are being fetched, and no process is running yet.
     PREPARING = "preparing"
-    #: the shim is alive
+    #: The job's shim is running.
     RUNNING = "running"
-    #: the shim was told to end its program
+    #: The shim has been asked to stop the job process.
     STOPPING = "stopping"
-    #: its program failed and starts again in a while; nothing runs
+    #: The job process failed and is waiting to be restarted.
     WAITING = "waiting"
-    #: nothing runs any more; outputs are stored and the end is reported
+    #: The job process has exited. Its outputs are being stored and its result is being reported.
     ENDED = "ended"
-    #: the cluster has answered the report; kept until the committed jobs show it
+    #: The cluster has acknowledged the result. The job is kept until the local cluster state shows it as finished.
     REPORTED = "reported"
 
 
 class ActionKind(StrEnum):
     START = "start"
-    #: start a failed program again
+    #: Restart a failed job process.
     RESTART = "restart"
-    #: report a failure in place of a restart
+    #: Report the failure instead of restarting the job process.
     GIVE_UP = "give_up"
     STOP = "stop"
     KILL = "kill"
-    #: hand back a job that never ran
+    #: Return a job that never started to the cluster.
     RELEASE = "release"
-    #: report a job as failed of which nothing is here
+    #: Report a job as failed because it has no process on this machine.
     LOST = "lost"
     FORGET = "forget"
 
 
 @dataclass(frozen=True, slots=True)
 class LocalJob:
-    """A job as it is on this machine."""
+    """The local state of a job on this machine."""
 
     job: str
     fence: int
     work: str
     phase: Phase
     started_at_s: float = 0.0
-    #: when its stop should be through at the latest
+    #: Deadline by which the job must have stopped.
     stop_by_s: float = 0.0
     gpus: tuple[str, ...] = ()
-    #: when it was last told to end; the order is not repeated at every pass
+    #: Time of the last request to terminate the job, so that the request is not repeated in every pass.
     ordered_at_s: float = 0.0
-    #: when a waiting one may start again, and when its lease is over
+    #: Time at which a waiting job may restart, and time at which its lease expires.
     due_s: float = 0.0
     lease_ends_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """What may start on the machine in this pass."""
+    """Limits on the jobs that may start on this machine in one reconciliation pass."""
 
     processes: int = 1_000_000
-    #: starts allowed in this pass by the spawn rate
+    #: Number of process starts that the rate limit allows in this pass.
     starts: int = 1_000_000
-    #: why nothing may start for a moment; empty when it may
+    #: Reason why job starts are temporarily paused, or empty.
     wait: str = ""
-    #: why new jobs are handed back; empty when they are not
+    #: Reason why new jobs are released back to the cluster, or empty.
     refusal: str = ""
-    #: GPUs on which the memory of an ended job is not free yet
+    #: GPUs on which a finished job's memory has not been freed yet.
     unsettled_gpus: frozenset[str] = frozenset()
-    #: jobs that may be begun in this pass, whatever runs here
+    #: Number of new jobs that may start in this pass, regardless of how many are already running.
     fresh: int = 1_000_000
-    #: why failed programs should not start again on this node; empty when they may
+    #: Reason why failed jobs must not restart on this node, or empty.
     elsewhere: str = ""
-    #: GPUs that get no new work
+    #: GPUs that accept no new jobs.
     closed_gpus: frozenset[str] = frozenset()
 
 
@@ -123,43 +123,52 @@ class Action:
 
 
 def plan(desired: Sequence[Job], actual: Sequence[LocalJob], now: float, capacity: Capacity) -> list[Action]:
-    """Actions in their order: ends first, then restarts, then starts by age of the assignment.
+    """Return the actions to perform, in order: stops, then restarts, then starts from the oldest assignment.
 
-    `now` is on the clock of `started_at_s`.
+    `now` must use the same clock as `started_at_s`.
     """
     assigned = {(job.job, job.fence): job for job in desired}
     local = {(job.job, job.fence): job for job in actual}
     actions = [action for key, job in local.items() for action in _for_local(job, assigned.get(key), now)]
     unfinished = [job for job in actual if job.phase not in (Phase.ENDED, Phase.REPORTED)]
-    # Jobs may share a GPU when the cluster says so, but a job that ends must have left it first.
-    busy = set(capacity.unsettled_gpus)
+    # The cluster may let jobs share a GPU, but a job that is finishing must free the GPU before another job starts.
+    busy_gpus = set(capacity.unsettled_gpus)
     for key, job in local.items():
         if key not in assigned or job.phase not in (Phase.PREPARING, Phase.RUNNING, Phase.WAITING):
-            busy.update(job.gpus)
-    starts = 0 if capacity.wait else capacity.starts
+            busy_gpus.update(job.gpus)
+    starts_left = 0 if capacity.wait else capacity.starts
     for job in sorted((job for job in actual if job.phase is Phase.WAITING), key=lambda job: job.due_s):
         key = job.job, job.fence
         if reason := _restart_obstacle(job, assigned.get(key), now, capacity):
             actions.append(Action(ActionKind.GIVE_UP, *key, reason))
-        elif key in assigned and now >= job.due_s and starts > 0 and not busy & set(job.gpus):
-            actions.append(Action(ActionKind.RESTART, *key, "its program failed, and its wait is over"))
-            starts -= 1
-    free = min(capacity.processes - len(unfinished), capacity.fresh)
-    items = {job.work for job in unfinished}
-    for new in sorted((job for key, job in assigned.items() if key not in local), key=lambda job: job.fence):
-        key = new.job, new.fence
-        stop = new.desired is Desired.STOP
-        if new.actual is Actual.RUNNING:
-            reason = "told to stop, and no process of it is here" if stop else "no process of it survived on this node"
+        elif key in assigned and now >= job.due_s and starts_left > 0 and not busy_gpus & set(job.gpus):
+            actions.append(Action(ActionKind.RESTART, *key, "the job process failed and the restart delay has elapsed"))
+            starts_left -= 1
+    free_slots = min(capacity.processes - len(unfinished), capacity.fresh)
+    active_work_ids = {job.work for job in unfinished}
+    for new_job in sorted((job for key, job in assigned.items() if key not in local), key=lambda job: job.fence):
+        key = new_job.job, new_job.fence
+        should_stop = new_job.desired is Desired.STOP
+        if new_job.actual is Actual.RUNNING:
+            reason = (
+                "stop requested, but no job process exists on this node"
+                if should_stop
+                else "no job process survived on this node"
+            )
             actions.append(Action(ActionKind.LOST, *key, reason))
-        elif stop:
-            actions.append(Action(ActionKind.RELEASE, *key, new.reason or "told to stop before it started"))
+        elif should_stop:
+            actions.append(Action(ActionKind.RELEASE, *key, new_job.reason or "stop requested before the job started"))
         elif capacity.refusal:
             actions.append(Action(ActionKind.RELEASE, *key, capacity.refusal))
-        elif free > 0 and starts > 0 and new.work not in items and not busy & set(new.gpus):
-            actions.append(Action(ActionKind.START, *key, "granted to this node"))
-            items.add(new.work)
-            free, starts = free - 1, starts - 1
+        elif (
+            free_slots > 0
+            and starts_left > 0
+            and new_job.work not in active_work_ids
+            and not busy_gpus & set(new_job.gpus)
+        ):
+            actions.append(Action(ActionKind.START, *key, "assigned to this node"))
+            active_work_ids.add(new_job.work)
+            free_slots, starts_left = free_slots - 1, starts_left - 1
     return actions
 
 
@@ -167,70 +176,70 @@ def _for_local(local: LocalJob, assigned: Job | None, now: float) -> list[Action
     def act(kind: ActionKind, reason: str) -> list[Action]:
         return [Action(kind, local.job, local.fence, reason)]
 
-    may_order = not local.ordered_at_s or now > local.ordered_at_s + OVERDUE_S
+    may_signal = not local.ordered_at_s or now > local.ordered_at_s + OVERDUE_S
     if assigned is None:
-        if local.phase in (Phase.RUNNING, Phase.STOPPING) and may_order:
-            return act(ActionKind.KILL, "it is no longer assigned to this node under this fence")
+        if local.phase in (Phase.RUNNING, Phase.STOPPING) and may_signal:
+            return act(ActionKind.KILL, "the job is no longer assigned to this node under this fencing token")
         if local.phase in (Phase.PREPARING, Phase.WAITING, Phase.ENDED) and not local.ordered_at_s:
-            return act(ActionKind.FORGET, "it is no longer assigned to this node under this fence")
+            return act(ActionKind.FORGET, "the job is no longer assigned to this node under this fencing token")
         return []
-    if local.phase is Phase.STOPPING and now > local.stop_by_s + OVERDUE_S and may_order:
-        return act(ActionKind.KILL, "it did not end within its grace")
-    stop = assigned.desired is Desired.STOP
-    if stop and local.phase is Phase.PREPARING and not local.ordered_at_s:
-        return act(ActionKind.RELEASE, assigned.reason or "told to stop before it started")
-    if stop and local.phase is Phase.RUNNING:
-        return act(ActionKind.STOP, assigned.reason or "told to stop")
-    limit_s = assigned.timeout_ms / 1000
-    if local.phase is Phase.RUNNING and limit_s and now - local.started_at_s >= limit_s:
-        return act(ActionKind.STOP, f"it ran for {limit_s:g} s, its limit")
+    if local.phase is Phase.STOPPING and now > local.stop_by_s + OVERDUE_S and may_signal:
+        return act(ActionKind.KILL, "the job did not stop within its grace period")
+    should_stop = assigned.desired is Desired.STOP
+    if should_stop and local.phase is Phase.PREPARING and not local.ordered_at_s:
+        return act(ActionKind.RELEASE, assigned.reason or "stop requested before the job started")
+    if should_stop and local.phase is Phase.RUNNING:
+        return act(ActionKind.STOP, assigned.reason or "stop requested")
+    timeout_s = assigned.timeout_ms / 1000
+    if local.phase is Phase.RUNNING and timeout_s and now - local.started_at_s >= timeout_s:
+        return act(ActionKind.STOP, f"the job reached its timeout of {timeout_s:g} s")
     return []
 
 
 def _restart_obstacle(local: LocalJob, assigned: Job | None, now: float, capacity: Capacity) -> str:
-    """Why a waiting job is not started again; empty when it is, or when it is another node's."""
+    """Return why a waiting job must not restart. Return "" if it may restart or is no longer assigned to this node."""
     if assigned is None:
         return ""
     if assigned.desired is Desired.STOP:
-        return assigned.reason or "told to stop"
-    limit_s = assigned.timeout_ms / 1000
-    if limit_s and now - local.started_at_s >= limit_s:
-        return f"its {limit_s:g} s are over"
+        return assigned.reason or "stop requested"
+    timeout_s = assigned.timeout_ms / 1000
+    if timeout_s and now - local.started_at_s >= timeout_s:
+        return f"the job reached its timeout of {timeout_s:g} s"
     if now >= local.lease_ends_s:
-        return "its lease is over"
-    if closed := capacity.closed_gpus & set(local.gpus):
-        return f"its GPU {min(closed)} gets no new work"
+        return "the job's lease has expired"
+    if closed_gpus := capacity.closed_gpus & set(local.gpus):
+        return f"GPU {min(closed_gpus)} accepts no new jobs"
     return capacity.refusal or capacity.elsewhere
 
 
 @dataclass(frozen=True, slots=True)
 class AgentView:
-    """What the agent reads of the cluster in each pass; `incarnation` is None when the peer is not known."""
+    """The cluster state that the agent reads in each pass. `incarnation` is None if the node is not registered."""
 
     incarnation: int | None
     timing: Timing
     assignments: tuple[Assignment, ...]
-    #: why this peer gets no new work for a while; empty when it does
+    #: Reason why this node currently receives no new jobs, or empty.
     closed: str = ""
-    #: GPUs of this peer that are drained
+    #: UUIDs of this node's drained GPUs.
     drained_gpus: frozenset[str] = frozenset()
 
 
 def view_of(state: State, peer: str) -> AgentView:
-    """A query: short and pure, since it runs where entries are applied."""
-    row = state.peers.get(peer)
-    if row is None:
+    """Return a node's view of the cluster state. This query blocks log application, so it must be short and pure."""
+    node = state.peers.get(peer)
+    if node is None:
         return AgentView(None, state.timing, ())
-    drained = frozenset(drain.gpu for drain in row.gpu_drains)
+    drained = frozenset(drain.gpu for drain in node.gpu_drains)
     assignments = tuple(queries.assignments(state, peer))
-    closed = "this node is held back" if row.held_until_ms else ""
-    if row.draining:
-        closed = "this node is drained"
-    return AgentView(row.incarnation, state.timing, assignments, closed, drained)
+    closed_reason = "this node is quarantined" if node.held_until_ms else ""
+    if node.draining:
+        closed_reason = "this node is drained"
+    return AgentView(node.incarnation, state.timing, assignments, closed_reason, drained)
 
 
 class StartLimits:
-    """Whether this machine may start another job: age of its view, start rate, number of processes."""
+    """Limits job starts on this machine by the age of its cluster view, the start rate and the number of processes."""
 
     def __init__(self, context: AgentContext) -> None:
         self.leaving = False
@@ -240,14 +249,14 @@ class StartLimits:
         self._seen_s = 0.0
 
     def seen(self) -> None:
-        """A pass has just read the assignments of this node."""
+        """Record that a reconciliation pass has just read this node's assignments."""
         self._seen_s = self._context.clock.boot_s()
 
     def started(self) -> None:
         self._allowance -= 1
 
     def view_problem(self) -> str:
-        """Why this node should get no new jobs, since it would not see them; empty when it would."""
+        """Return why this node would not see new assignments and so should receive none, or an empty string."""
         context = self._context
         limit_s = max(STALE_VIEW_S, 3 * context.timing.heartbeat_ms / 1000)
         if context.clock.boot_s() - self._seen_s > limit_s:
@@ -255,22 +264,22 @@ class StartLimits:
         return context.replica.status().why_unfit[:MAX_REASON_CHARS]
 
     def capacity(self, facts: PeerFacts, unsettled: frozenset[str], view: AgentView) -> Capacity:
-        """What a pass may start now. On `unsettled` GPUs the memory of an ended job is not free yet."""
+        """Return the start limits for one pass. `unsettled` lists the GPUs whose memory has not been freed yet."""
         context, options, now = self._context, self._context.options, self._context.clock.boot_s()
         rate = options.starts_per_s
         self._allowance = min(self._allowance + (now - self._allowed_at_s) * rate, max(rate, 1.0))
         self._allowed_at_s = now
-        most = options.max_processes or max(32, 2 * (facts.cpu_slots + len(facts.gpus)))
-        wait = ""
+        max_processes = options.max_processes or max(32, 2 * (facts.cpu_slots + len(facts.gpus)))
+        wait_reason = ""
         if self.leaving:
-            wait = "the node is stopping"
+            wait_reason = "the node is stopping"
         elif now - context.heard_s > 2 * context.timing.heartbeat_ms / 1000:
-            wait = "no heartbeat has been acknowledged lately"
+            wait_reason = "no heartbeat has been acknowledged recently"
         return Capacity(
-            processes=most,
+            processes=max_processes,
             starts=int(self._allowance),
             fresh=context.driver.free_jobs(),
-            wait=wait,
+            wait=wait_reason,
             refusal=facts.not_ready or self.view_problem(),
             unsettled_gpus=unsettled,
             elsewhere=view.closed,

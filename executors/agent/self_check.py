@@ -1,4 +1,4 @@
-"""Proves that a machine can run a job: when its agent starts, after a job has failed, and until a failure is fixed."""
+"""Verifies that a machine can run a job: at agent startup, after a job fails, and repeatedly while the check fails."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from statemachine.types import PeerFacts
 log = logging.getLogger(__name__)
 
 TEST_JOB_TIMEOUT_S = 15.0
-#: the beginning of a node's `not_ready` text while the check fails
-FAILURE_PREFIX = "its self-check failed"
-#: the limit of `PeerFacts.not_ready`
+#: Prefix of a node's `not_ready` reason while the self-check fails.
+FAILURE_PREFIX = "the self-check failed"
+#: Maximum length of `PeerFacts.not_ready`.
 MAX_REASON_CHARS = 256
 TEST_JOB = """
 import sys
@@ -33,15 +33,15 @@ async def run_test_job(probes: ProbeRunner) -> str:
 
 
 class SelfCheck:
-    """The self-check of one agent. Belongs to the agent's event loop."""
+    """Runs the self-check of one agent. Use it only from the agent's event loop."""
 
     def __init__(self, context: AgentContext) -> None:
         self.probes = ProbeRunner(context.driver, context.data_dir, context.cpus, context.options.program_env_file)
-        #: why the node takes no work; empty unless the last check failed
+        #: Reason why the node accepts no jobs, or empty unless the last check failed.
         self.refusal = ""
         self._context = context
         self._is_enabled = False
-        #: the agent's count of failed jobs when the last check began; None while there is no result
+        #: The agent's count of failed jobs when the last check started, or None before the first result.
         self._failed_jobs: int | None = None
         self._lock = asyncio.Lock()
 
@@ -63,7 +63,7 @@ class SelfCheck:
             try:
                 await self.check()
             except ProbeError:
-                return  # `refusal` has the reason
+                return  # The reason is stored in `refusal`.
 
     async def check(self) -> str:
         """Run the test job now, update `refusal`, and return the version of the interpreter. Raises ProbeError."""
@@ -72,7 +72,7 @@ class SelfCheck:
             try:
                 version = await run_test_job(self.probes)
             except ProbeError as error:
-                if self._context.driver.is_reachable():  # a lost connection says nothing about an SSH host
+                if self._context.driver.is_reachable():  # A lost connection does not mean that an SSH host is faulty.
                     self._record(str(error), failed_jobs)
                 raise
             self._record("", failed_jobs)

@@ -1,12 +1,12 @@
-"""`Gateway`: runs one agent on this node for each SSH host that is assigned to it.
+"""`Gateway`: runs one agent on this node for each SSH host that is assigned to the node.
 
-For each setting host/NAME, the gateway connects to the host and starts an agent that joins the cluster as peer NAME.
+For each host/NAME setting, the gateway connects to the host and starts an agent that joins the cluster as NAME.
 
-    the host is unreachable          the agent sends no heartbeats, so the cluster suspects the peer
-    the host was rebooted            a new agent joins with the new boot id
-    another gateway took the host    a new agent takes it back, if the cluster accepts that agent
-    the setting has changed          a new agent adopts the running jobs
-    the host is disabled             its jobs are stopped with their grace; if all have ended, the peer leaves
+- If the host is unreachable, the agent sends no heartbeats, so the cluster marks the host as suspect.
+- If the host reboots, a new agent joins with the new boot ID.
+- If another gateway has claimed the host, a new agent reclaims it, provided that the cluster accepts that agent.
+- If the setting changes, a new agent reattaches to the running jobs.
+- If the host is disabled, its jobs are stopped gracefully. If all of them have stopped, the host leaves the cluster.
 """
 
 from __future__ import annotations
@@ -49,33 +49,33 @@ from statemachine.settings import Host
 log = logging.getLogger(__name__)
 
 LOOK_S = 2.0
-#: shortest pause between two reads of the settings
+#: Minimum interval between two reads of the host settings.
 SHORTEST_PAUSE_S = 0.25
-#: hosts that are connected to at a time
+#: Maximum number of concurrent SSH connection attempts.
 CONNECTING = 8
-#: pause before a failed agent is replaced
+#: Delay before a failed agent is replaced.
 RETRY_S = 5.0
-#: stopping the jobs of a host may take this much longer than their grace
+#: Time allowed for stopping a host's jobs, in addition to their grace period.
 STOP_S = 15.0
-#: phases in which a program runs or may run
+#: Phases in which a job process is running or may still start.
 BEGUN = (Phase.PREPARING, Phase.RUNNING, Phase.STOPPING, Phase.WAITING)
 
 
 @dataclass(frozen=True, slots=True)
 class SshOptions:
-    """How this node connects to SSH hosts, and limits for all of them together."""
+    """This node's SSH connection options, and the limits that apply across all of its SSH hosts."""
 
     key_file: Path | None = None
     known_hosts: Path | None = None
-    #: running jobs; 0: no limit
+    #: Maximum number of running jobs. 0 means unlimited.
     jobs: int = 0
-    #: file transfers at a time
+    #: Maximum number of concurrent file transfers.
     transfers: int = 4
 
 
 @dataclass(slots=True)
 class GatewayHost:
-    """One host of this gateway. `agent` is None until the host is connected."""
+    """An SSH host that this gateway manages. `agent` is None until the host is connected."""
 
     setting: Host
     task: asyncio.Task[None]
@@ -84,7 +84,7 @@ class GatewayHost:
 
 
 class Gateway:
-    """Belongs to the event loop that calls `run`."""
+    """Manages the SSH hosts that are assigned to this node. Use it only from the event loop that calls `run`."""
 
     def __init__(
         self,
@@ -101,7 +101,9 @@ class Gateway:
         cluster_id: Callable[[], str],
         look_s: float = HOST_LOOK_S,
     ) -> None:
-        """`cluster_id` returns "" until the node knows its cluster. `options` are those of the node's own agent."""
+        """Create the gateway. `cluster_id` returns "" until the cluster is known; `options` are the node's agent
+        options.
+        """
         self._replica = replica
         self._send_heartbeat = send_heartbeat
         self._node = node
@@ -116,20 +118,20 @@ class Gateway:
         self._look_s = look_s
 
     async def run(self) -> None:
-        """Follow the settings until cancelled. Jobs continue under their shims, and the next run adopts them."""
+        """Apply the host settings until cancelled. Jobs then keep running, and the next run reattaches to them."""
         if self._keys.known_hosts is not None:
-            with contextlib.suppress(OSError):  # whoever connects to a host reports it
-                for sentence in known_hosts.complaints(self._keys.known_hosts):
-                    log.warning("event=known_hosts_line_skipped detail=%s", sentence)
+            with contextlib.suppress(OSError):  # The error is reported when a host is connected.
+                for warning in known_hosts.complaints(self._keys.known_hosts):
+                    log.warning("event=known_hosts_line_skipped detail=%s", warning)
         with ThreadPoolExecutor(4, "hosts-disk") as disk:
             limits = self._shared(disk)
             try:
                 while True:
                     if self._cluster_id():
                         try:
-                            seen = await self._replica.read(lambda state: state.hosts_of(self._node))
-                            await self._follow(seen.value, limits)
-                            await self._replica.wait_for(seen.index + 1, LOOK_S)
+                            read_result = await self._replica.read(lambda state: state.hosts_of(self._node))
+                            await self._follow(read_result.value, limits)
+                            await self._replica.wait_for(read_result.index + 1, LOOK_S)
                         except ReplicaError as error:
                             log.info("event=hosts_wait error=%s", error)
                     await asyncio.sleep(SHORTEST_PAUSE_S)
@@ -150,23 +152,23 @@ class Gateway:
         )
 
     async def stop(self) -> None:
-        """Stop the jobs of all reachable hosts, with their grace."""
+        """Gracefully stop the jobs on all reachable hosts."""
         await asyncio.gather(*(self._stop_jobs(entry) for entry in self.hosts.values()))
 
     def metrics(self) -> dict[str, float]:
-        """Values for the metrics of the node."""
-        reached = sum(entry.driver is not None and entry.driver.is_reachable() for entry in self.hosts.values())
-        return {"hosts_spoken_for": len(self.hosts), "hosts_reached": reached}
+        """Return the gateway's values for the node's metrics."""
+        reachable_count = sum(entry.driver is not None and entry.driver.is_reachable() for entry in self.hosts.values())
+        return {"hosts_spoken_for": len(self.hosts), "hosts_reached": reachable_count}
 
-    async def _follow(self, wanted: dict[str, Host], limits: SshLimits) -> None:
+    async def _follow(self, settings: dict[str, Host], limits: SshLimits) -> None:
         for name, entry in list(self.hosts.items()):
-            setting = wanted.get(name)
+            setting = settings.get(name)
             if setting == entry.setting and not entry.task.done():
                 continue
             if setting is not None and not setting.enabled:
                 await self._release(name, entry)
             await self._end([name])
-        for name, setting in wanted.items():
+        for name, setting in settings.items():
             if setting.enabled and name not in self.hosts:
                 self.hosts[name] = GatewayHost(
                     setting, asyncio.create_task(self._serve(name, setting, limits), name=f"host {name}")
@@ -183,42 +185,44 @@ class Gateway:
             return
         incarnation = entry.agent.status().incarnation
         if not await self._stop_jobs(entry):
-            # When a peer leaves, its work is placed elsewhere at once, so nothing of it may still run here.
+            # When a host leaves, its work is rescheduled immediately, so none of its jobs may still be running.
             log.warning(
-                "event=host_release_failed host=%s error=%s", name, "its jobs may run until their leases are over"
+                "event=host_release_failed host=%s error=%s", name, "jobs may keep running until their leases expire"
             )
             return
         try:
-            command = LeavePeer(name, incarnation, "its host is not enabled any more")
+            command = LeavePeer(name, incarnation, "the SSH host was disabled")
             await self._replica.propose([encode_command(command)])
         except ReplicaError as error:
             log.warning("event=host_release_failed host=%s error=%s", name, error)
 
     async def _stop_jobs(self, entry: GatewayHost) -> bool:
-        """Stop the agent and, if the host is reachable, its jobs; returns whether all jobs have ended for certain."""
+        """Stop a host's agent and, if the host is reachable, its jobs. Return True if all jobs have stopped."""
         agent, driver = entry.agent, entry.driver
         if agent is None or driver is None:
             return False
-        grace_s = max((a.grace_s for a in agent.runners.values()), default=0.0)
+        grace_s = max((runner.grace_s for runner in agent.runners.values()), default=0.0)
         try:
             async with asyncio.timeout(grace_s + STOP_S):
                 await agent.stop(stop_jobs=driver.is_reachable())
         except TimeoutError:
-            log.error("event=jobs_not_stopped host=%s detail=%s", driver.name, "their leases will end them")
+            log.error(
+                "event=jobs_not_stopped host=%s detail=%s", driver.name, "the jobs will stop when their leases expire"
+            )
             return False
-        return not any(a.phase in BEGUN for a in agent.runners.values())
+        return not any(runner.phase in BEGUN for runner in agent.runners.values())
 
     def _room(self) -> int:
-        """How many more jobs may start on all hosts together."""
+        """Return how many more jobs may start across all hosts."""
         if not self._keys.jobs:
             return 1_000_000
         agents = [entry.agent for entry in self.hosts.values() if entry.agent is not None]
-        return self._keys.jobs - sum(a.phase in BEGUN for agent in agents for a in agent.runners.values())
+        return self._keys.jobs - sum(runner.phase in BEGUN for agent in agents for runner in agent.runners.values())
 
-    # --- one host ---------------------------------------------------------------------------------
+    # --- Per-host agents ---
 
     async def _serve(self, name: str, setting: Host, limits: SshLimits) -> None:
-        """Run agents for one host, one after the other, until cancelled."""
+        """Run an agent for one host until cancelled, replacing the agent whenever it fails."""
         while True:
             try:
                 await self._run_agent(name, setting, limits)
@@ -227,7 +231,7 @@ class Gateway:
                 continue
             except (AgentRefused, StateDbError, RemoteError, OSError) as error:
                 log.error("event=host_given_up host=%s retry_s=%g error=%s", name, RETRY_S, error)
-            except Exception:  # a defect; jobs go on under their shims
+            except Exception:  # This indicates a bug. Jobs keep running under their shims.
                 log.exception("event=host_fault host=%s retry_s=%g", name, RETRY_S)
             await asyncio.sleep(RETRY_S)
 
@@ -280,18 +284,20 @@ class Gateway:
         )
 
     def _target(self, name: str, setting: Host) -> SshTarget:
-        """The connection parameters of a host. Raises HostUnreachable when its address is invalid."""
+        """Return the connection parameters of a host. Raises HostUnreachable if its address is invalid."""
         try:
             address, port = address_of(setting)
         except ValueError as error:
             raise HostUnreachable(f"setting host/{name}: {error}") from error
         config = Path(os.path.expanduser("~/.ssh/config"))  # noqa: PTH111 - the user may have no home directory
-        # The configuration may name the key.
+        # The SSH configuration file may specify the key.
         key = setting.key_file or self._keys.key_file or (None if os.access(config, os.R_OK) else DEFAULT_KEY)
         try:
             key_file = Path(key).expanduser() if key else None
         except RuntimeError as error:
-            raise HostUnreachable(f"host/{name}: this user has no home directory; give its key_file in full") from error
+            raise HostUnreachable(
+                f"host/{name}: this user has no home directory; set key_file to an absolute path"
+            ) from error
         return SshTarget(
             address=address,
             port=port,

@@ -1,12 +1,12 @@
-"""SQLite record of the jobs on this machine, from which a restarted node process goes on.
+"""SQLite database of the jobs on this machine, from which a restarted node process resumes.
 
-    attempt(job, fence)   written before the start, with the shim's process after it; between a failure and the
-                          restart, when that is due and the failure
-    meta(name)            schema, cluster, index (the highest acted on), incarnation
+    attempt(job, fence)   one row per job, written before the start and updated with the shim's process afterwards;
+                          while a restart is pending, it also holds the failure and the time of the restart
+    meta(name)            schema version, cluster ID, highest log index acted on, and incarnation
 
-The node process may be killed between any two statements. A power loss ends all jobs as well, so writes may stay in the
-page cache (synchronous=NORMAL keeps the file consistent). The file is `ledger.sqlite`, a name that earlier releases
-gave it and that must stay.
+The node process may be killed between any two statements. A power loss also kills all jobs, so writes may stay in the
+page cache (synchronous=NORMAL keeps the file consistent). The file must keep the name `ledger.sqlite`, which earlier
+releases use.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ create table if not exists attempt (
     primary key (job, fence)
 );
 """
-#: columns that files of earlier releases do not have
+#: Columns that are missing from the databases of earlier releases.
 _LATER = {
     "restarts": "integer not null default 0",
     "due_s": "real not null default 0",
@@ -45,12 +45,14 @@ _LATER = {
 
 
 class StateDbError(Exception):
-    """The state database cannot be read or written; the text says what to do."""
+    """The state database cannot be read or written. The message explains what to do."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobRecord:
-    """One job. `assignment` is the encoded assignment it was started from; pid 0: the shim's process is not known."""
+    """The stored record of a job. `assignment` is its encoded assignment. PID 0 means that the shim's process is
+    unknown.
+    """
 
     job: str
     fence: int
@@ -60,41 +62,42 @@ class JobRecord:
     started_at_s: float
     stop_cause: str
     reported: bool
-    #: restarts of its program, one that is waited for included
+    #: Number of restarts of the job process, including a pending restart.
     restarts: int
-    #: when the next restart is due; 0 when none is
+    #: Time at which the pending restart is due, or 0 if no restart is pending.
     due_s: float
-    #: the encoded failure before the last restart; empty when there was none
+    #: The encoded failure that caused the last restart, or empty if there was no restart.
     failure: bytes
 
 
 class StateDb:
-    """Each method is one short transaction, may be called from any thread, and may raise StateDbError."""
+    """The agent's state database. Each method is one short, thread-safe transaction and can raise StateDbError."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._lock = threading.Lock()
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            # It holds environment variables of templates. SQLite gives its other files the same mode.
+            # The database contains the environment variables of templates. SQLite gives its auxiliary files the same
+            # mode.
             process_control.private_file(path)
             self._db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
             self._db.execute("pragma journal_mode=wal")
             self._db.execute("pragma synchronous=normal")
-            self._db.execute("pragma fullfsync=on")  # macOS: without it, a power failure can corrupt the file
+            self._db.execute("pragma fullfsync=on")  # On macOS, a power failure can otherwise corrupt the file.
             self._db.executescript(_TABLES)
-            known = {row[1] for row in self._db.execute("pragma table_info(attempt)")}
-            for name, kind in _LATER.items():
-                if name not in known:
-                    self._db.execute(f"alter table attempt add column {name} {kind}")
+            existing_columns = {row[1] for row in self._db.execute("pragma table_info(attempt)")}
+            for name, definition in _LATER.items():
+                if name not in existing_columns:
+                    self._db.execute(f"alter table attempt add column {name} {definition}")
         except (sqlite3.Error, OSError) as error:
             self._give_up("opened", error)
-        found = self._meta("schema") or SCHEMA
-        if found != SCHEMA:
+        schema_version = self._meta("schema") or SCHEMA
+        if schema_version != SCHEMA:
             self._db.close()
             raise StateDbError(
-                f"the state database {path} has schema {found}, this release reads {SCHEMA}; "
-                "use the release that wrote it until its jobs have ended, or move the file away"
+                f"the state database {path} has schema version {schema_version}, expected {SCHEMA}; "
+                "run the release that wrote the file until its jobs have finished, or move the file away"
             )
         self._write("insert or ignore into meta values ('schema', ?)", SCHEMA)
 
@@ -104,7 +107,7 @@ class StateDb:
 
     @property
     def index(self) -> int:
-        """The highest cluster index acted on."""
+        """The highest Raft log index that the agent has acted on."""
         return self._meta("index")
 
     def acted_on(self, index: int) -> None:
@@ -115,26 +118,26 @@ class StateDb:
 
     @property
     def cluster_id(self) -> str:
-        """The cluster in which the node last ran; empty if it has run in none."""
+        """The ID of the cluster in which the node last ran, or empty if it has never run in a cluster."""
         rows = self._read("select value from meta where name = 'cluster'")
         return str(rows[0][0]) if rows else ""
 
     def belong_to(self, cluster_id: str) -> None:
-        """Forget the index when the node was moved to another cluster, whose indexes are others."""
+        """Record the node's cluster. If the cluster has changed, reset the cluster-specific log index."""
         if self.cluster_id != cluster_id:
             self._write("insert or replace into meta values ('cluster', ?)", cluster_id)
             self._write("delete from meta where name = ?", "index")
 
     def next_incarnation(self, wall_ms: int) -> int:
-        """A number larger than every earlier one, also when the wall clock went back."""
-        chosen = max(self._meta("incarnation") + 1, wall_ms)
-        self._write("insert or replace into meta values ('incarnation', ?)", chosen)
-        return chosen
+        """Return an incarnation number greater than all earlier ones, even if the wall clock has gone backwards."""
+        incarnation = max(self._meta("incarnation") + 1, wall_ms)
+        self._write("insert or replace into meta values ('incarnation', ?)", incarnation)
+        return incarnation
 
     def intend(self, job: str, fence: int, assignment: bytes, folder: str, boot_id: str, at_s: float) -> None:
-        """Record a job before its start: if the node process dies now, the next one looks for what may have started.
+        """Record a job before it starts, so that the next node process can find its processes if this one dies.
 
-        A restart keeps the time of the first start and the last failure.
+        A restart preserves the time of the first start and the last failure.
         """
         self._write(
             "insert into attempt (job, fence, assignment, folder, boot_id, started_at_s) values (?, ?, ?, ?, ?, ?) "
@@ -144,20 +147,20 @@ class StateDb:
         )  # fmt: skip
 
     def handle(self, job: str, fence: int, process: ProcessIdentity) -> None:
-        """Record the shim's process after the start."""
+        """Record the shim's process after the job has started."""
         self._write(
             "update attempt set pid = ?, ticks = ? where job = ? and fence = ?", process.pid, process.ticks, job, fence
         )
 
     def waits(self, job: str, fence: int, restarts: int, due_s: float, failure: bytes) -> None:
-        """Record that its program failed and starts again at `due_s`."""
+        """Record that the job process failed and will restart at `due_s`."""
         self._write(
             "update attempt set restarts = ?, due_s = ?, failure = ? where job = ? and fence = ?",
             restarts, due_s, failure, job, fence,
         )  # fmt: skip
 
     def stopping(self, job: str, fence: int, cause: str) -> None:
-        """Record why it is being stopped, so that a later node process reports the same reason."""
+        """Record why a job is being stopped, so that a later node process reports the same reason."""
         self._write("update attempt set stop_cause = ? where job = ? and fence = ?", cause, job, fence)
 
     def reported(self, job: str, fence: int) -> None:
@@ -196,10 +199,11 @@ class StateDb:
             except sqlite3.Error as error:
                 self._give_up("written", error)
 
-    def _give_up(self, undone: str, error: sqlite3.Error | OSError) -> NoReturn:
+    def _give_up(self, operation: str, error: sqlite3.Error | OSError) -> NoReturn:
         if is_damage(error):
             raise StateDbError(
-                f"the state database {self._path} cannot be {undone}: {error}; move it away and start again"
+                f"the state database {self._path} cannot be {operation}: {error}; "
+                "move the file away and restart the node"
             ) from error
-        trouble = trouble_with(self._path, error)
-        raise StateDbError(f"the state database {self._path} cannot be {undone}: {trouble}") from trouble
+        cause = trouble_with(self._path, error)
+        raise StateDbError(f"the state database {self._path} cannot be {operation}: {cause}") from cause

@@ -1,7 +1,7 @@
-"""Let two models meet, each played by a version of its project's code: ``python -m executors.agent.version_match``.
+"""Plays a match between two models, each run by its own code version: ``python -m executors.agent.version_match``.
 
-The `[play]` programs of the versions answer one position after the other, as they do for people. A group is one random
-opening, played from every distribution of the seats.
+The `[play]` programs of the two versions evaluate one position at a time, as they do in interactive play. A group of
+games is one random opening, played once for each seat assignment.
 """
 
 from __future__ import annotations
@@ -24,24 +24,25 @@ from executors.engines.protocol import BadMove, NoTurn, Turn
 from executors.storage.durable_files import write_atomically
 from statemachine.settings.templates import Template
 
-#: random moves of an opening, tries to find a new one of this length, and moves after which a game is a draw
+#: Number of random moves in an opening, attempts to find an unused opening of each length, and move count at which a
+#: game is drawn.
 OPENING_MOVES, OPENING_TRIES, MAX_MOVES = 4, 10, 1_000
-#: how long a program may wait while the other one thinks
+#: Maximum time that an engine may be idle while the other engine is thinking.
 IDLE_S = 3_600.0
 
 Ask = Callable[[str, Sequence[str]], Turn]
 
 
 class NotPlayed(Exception):  # noqa: N818 - an answer
-    """Why a match cannot go on, in a sentence."""
+    """The match cannot continue. The message gives the reason."""
 
 
 class Stopped(Exception):  # noqa: N818 - an answer
-    """Somebody has asked the match to end."""
+    """The match was asked to stop."""
 
 
 class Side(Struct, frozen=True):
-    """A version's program in its built files, and what it is told."""
+    """One side of a match: the engine template of a built code version, with its config and parameters."""
 
     program: Template
     config: str
@@ -49,53 +50,65 @@ class Side(Struct, frozen=True):
 
 
 def seatings(players: int) -> list[str]:
-    """Who sits where in the games of a group: `ab` and `ba`, or with more players each alone against the other."""
-    alone = ["b" * seat + "a" + "b" * (players - 1 - seat) for seat in range(players)]
-    return alone if players == 2 else [*alone, *(one.translate(str.maketrans("ab", "ba")) for one in alone)]
+    """Return the seat assignments of a group: `ab` and `ba`, or with more players, each side in one seat against the
+    rest.
+    """
+    single_seat = ["b" * seat + "a" + "b" * (players - 1 - seat) for seat in range(players)]
+    return (
+        single_seat
+        if players == 2
+        else [*single_seat, *(seating.translate(str.maketrans("ab", "ba")) for seating in single_seat)]
+    )
 
 
-def opening(ask: Ask, random: Random, dealt: set[tuple[str, ...]]) -> tuple[str, ...]:
-    """Random moves that no game of this match began with. Raises NotPlayed where there are no more."""
+def opening(ask: Ask, random: Random, used_openings: set[tuple[str, ...]]) -> tuple[str, ...]:
+    """Return a random opening that this match has not used yet. Raises NotPlayed if none can be found."""
     for attempt in range(3 * OPENING_TRIES):
         moves: list[str] = []
-        while possible := sorted(ask("a", moves).moves):
+        while legal_moves := sorted(ask("a", moves).moves):
             if len(moves) == OPENING_MOVES + attempt // OPENING_TRIES:
-                if tuple(moves) in dealt:
+                if tuple(moves) in used_openings:
                     break
-                dealt.add(tuple(moves))
+                used_openings.add(tuple(moves))
                 return tuple(moves)
-            moves.append(random.choice(possible))
-    raise NotPlayed(f"after {len(dealt)} openings nearly no other one was found; play fewer games")
+            moves.append(random.choice(legal_moves))
+    raise NotPlayed(f"cannot find another unused opening (openings used: {len(used_openings)}); play fewer games")
 
 
 def play_out(ask: Ask, seats: str, moves: Sequence[str]) -> str:
-    """Who wins a game that began with these moves: `a`, `b`, or nobody. Raises NotPlayed."""
-    played, next_player = list(moves), len(moves) % len(seats)
-    while len(played) < MAX_MOVES:
-        turn = ask(seats[next_player], played)
+    """Finish a game that starts with `moves`. Return the winner, `a` or `b`, or "" for a draw. Raises NotPlayed."""
+    history, next_player = list(moves), len(moves) % len(seats)
+    while len(history) < MAX_MOVES:
+        turn = ask(seats[next_player], history)
         if turn.moves and seats[turn.player - 1] != seats[next_player]:
-            turn = ask(seats[turn.player - 1], played)
+            turn = ask(seats[turn.player - 1], history)
         if not turn.moves:
             if len(turn.value) != len(seats):
-                why = f"its last position of a game needs a `value` for each of the {len(seats)} players, as the result"
-                raise NotPlayed(f"player {seats[next_player]} cannot play: {why}")
-            best = [seat for seat, value in zip(seats, turn.value, strict=True) if value == max(turn.value)]
-            return best[0] if len(best) == 1 else ""
-        played.append(turn.choice)
+                reason = f"the final position must give the result as a `value` for each of the {len(seats)} players"
+                raise NotPlayed(f"player {seats[next_player]} cannot play: {reason}")
+            winners = [seat for seat, value in zip(seats, turn.value, strict=True) if value == max(turn.value)]
+            return winners[0] if len(winners) == 1 else ""
+        history.append(turn.choice)
         next_player = turn.player % len(seats)
     return ""
 
 
 def result_of(groups: Sequence[Sequence[str]], seats: Sequence[str]) -> dict[str, object]:
-    """The counts of groups of winners, each in the order of `seats`, as an evaluation reports them."""
-    won: dict[int, Counter[str]] = {}
+    """Build an evaluation result from the winners of each group, which are listed in the order of `seats`."""
+    outcomes_by_seat_count: dict[int, Counter[str]] = {}
     for winners in groups:
-        for winner, sat in zip(winners, seats, strict=True):
-            won.setdefault(sat.count("a"), Counter())[winner] += 1
+        for winner, seating in zip(winners, seats, strict=True):
+            outcomes_by_seat_count.setdefault(seating.count("a"), Counter())[winner] += 1
     points = Counter(sum({"a": 2, "": 1, "b": 0}[winner] for winner in winners) for winners in groups)
     tally = [
-        {"seats_a": ours, "seats_b": len(seats[0]) - ours, "wins_a": of["a"], "wins_b": of["b"], "draws": of[""]}
-        for ours, of in sorted(won.items())
+        {
+            "seats_a": seats_a,
+            "seats_b": len(seats[0]) - seats_a,
+            "wins_a": outcomes["a"],
+            "wins_b": outcomes["b"],
+            "draws": outcomes[""],
+        }
+        for seats_a, outcomes in sorted(outcomes_by_seat_count.items())
     ]
     return {
         "counts": {"games": len(groups) * len(seats), "groups": len(groups)},
@@ -106,7 +119,7 @@ def result_of(groups: Sequence[Sequence[str]], seats: Sequence[str]) -> dict[str
 
 
 def _ask(programs: Mapping[str, GameProgram], side: str, moves: Sequence[str]) -> Turn:
-    """An error says which side it is about, so that the other is not blamed for it."""
+    """Query one side's engine. An error names that side, so that the other side is not blamed."""
     try:
         return programs[side].turn(moves)
     except (BadMove, NoTurn) as error:
@@ -114,41 +127,43 @@ def _ask(programs: Mapping[str, GameProgram], side: str, moves: Sequence[str]) -
 
 
 def main(arguments: Sequence[str], folder: Path) -> None:
-    """Write tally and histogram of the finished groups. Raises NotPlayed without any."""
+    """Play the match and write the tally and histogram of the finished groups. Raises NotPlayed if none finished."""
     parser = argparse.ArgumentParser(prog="python -m executors.agent.version_match", allow_abbrev=False)
-    parser.add_argument("--sides", required=True, help="two programs, as the node says them")
-    parser.add_argument("--a", type=Path, required=True, help="the model of the first one")
+    parser.add_argument("--sides", required=True, help="JSON description of the two engines, generated by the node")
+    parser.add_argument("--a", type=Path, required=True, help="model file of the first player")
     parser.add_argument("--b", type=Path, required=True)
     parser.add_argument("--players", type=int, default=2)
     parser.add_argument("--groups", type=int, default=1)
     parser.add_argument("--seed", type=int, default=0)
-    chosen = parser.parse_args(arguments)
-    sides = msgspec.json.decode(chosen.sides, type=tuple[Side, Side])
-    random, seats = Random(chosen.seed), seatings(chosen.players)
+    options = parser.parse_args(arguments)
+    sides = msgspec.json.decode(options.sides, type=tuple[Side, Side])
+    random, seats = Random(options.seed), seatings(options.players)
     programs: dict[str, GameProgram] = {}
     groups: list[list[str]] = []
-    dealt: set[tuple[str, ...]] = set()
+    used_openings: set[tuple[str, ...]] = set()
     try:
-        for name, side, model in zip("ab", sides, (chosen.a, chosen.b), strict=True):
-            place = folder / "players" / name
+        for name, side, model in zip("ab", sides, (options.a, options.b), strict=True):
+            work_dir = folder / "players" / name
             try:
-                programs[name] = GameProgram(place, side.program, model, side.config, side.params, idle_s=IDLE_S)
+                programs[name] = GameProgram(work_dir, side.program, model, side.config, side.params, idle_s=IDLE_S)
             except NoTurn as error:
                 raise NotPlayed(f"player {name} cannot play: {error}") from error
         ask = partial(_ask, programs)
-        while len(groups) < chosen.groups:
-            began = opening(ask, random, dealt)
-            groups.append([play_out(ask, sat, began) for sat in seats])
-            print(f"{len(groups) * len(seats)} of {chosen.groups * len(seats)} games", flush=True)  # noqa: T201
+        while len(groups) < options.groups:
+            opening_moves = opening(ask, random, used_openings)
+            groups.append([play_out(ask, seating, opening_moves) for seating in seats])
+            print(f"{len(groups) * len(seats)} of {options.groups * len(seats)} games", flush=True)  # noqa: T201
     except Stopped:
         if not groups:
-            raise NotPlayed("it was stopped before its first group of games ended; it says nothing") from None
+            raise NotPlayed(
+                "the match was stopped before its first group of games finished, so it has no result"
+            ) from None
     finally:
         for program in programs.values():
             program.close()
         for program in programs.values():
             program.wait()
-    stopped = {"stopped": True} if len(groups) < chosen.groups else {}
+    stopped = {"stopped": True} if len(groups) < options.groups else {}
     write_atomically(folder / "result.json", msgspec.json.encode({**result_of(groups, seats), **stopped}))
 
 

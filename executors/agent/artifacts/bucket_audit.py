@@ -1,6 +1,7 @@
-"""Compares a bucket with the cluster state: missing files, garbage, metadata and orphans.
+"""Audits a bucket against the cluster state to find missing files, garbage, outdated metadata and orphans.
 
-Only the first node with access to the bucket does this.
+An orphan is a file that another cluster stored and that this cluster does not list. Only the first node with access to
+the bucket runs the audit.
 """
 
 from __future__ import annotations
@@ -29,37 +30,37 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 R = TypeVar("R")
 
-#: unlisted objects of this cluster are deleted at this age
+#: Age at which an object is deleted if this cluster stored it but the cluster state does not list it.
 UNKNOWN_OBJECT_AGE_S = 86_400.0
-#: between two attempts of an audit that fails
+#: Backoff between retries of a failed audit.
 AUDIT_BACKOFF = Backoff(first_s=60.0, most_s=3600.0)
 CONCURRENT_REQUESTS = 16
 
 
 class BucketAudit:
-    """Belongs to one event loop."""
+    """Periodically audits one bucket. Use it from a single event loop."""
 
     def __init__(self, context: AgentContext, object_store: ObjectStore, cluster: ClusterFiles) -> None:
         self._context = context
         self._store = object_store
         self._cluster = cluster
         self.name = object_store.name
-        #: the other cluster that owned the bucket at the last audit, if any
+        #: ID of the other cluster that owned the bucket at the last audit, or empty.
         self.other_owner = ""
-        #: true if `run_if_due` has work that should not wait for the next replication plan
+        #: Whether `run_if_due` has work that should not wait for the next replication plan.
         self.is_requested = False
-        #: why the last audit failed; empty if it succeeded
+        #: Error message of the last audit, or empty if the audit succeeded.
         self.trouble = ""
-        #: the last listing; None before the first one, and on nodes that do not audit
+        #: The last bucket listing. None before the first audit and on nodes that do not audit.
         self.contents: BucketContents | None = None
         self._orphans: set[str] = set()
-        #: the metadata of models as this process last wrote it
+        #: Model metadata that this process last wrote to the bucket, by digest.
         self._models: dict[str, ArtifactMetadata] = {}
         self._audited_s = float("-inf")
         self._retries = PeerBackoff(context.clock.boot_s, backoff=AUDIT_BACKOFF)
 
     async def run_if_due(self, every_s: float, *, asked: bool) -> None:
-        """Update metadata, and audit every `every_s`. A failure is retried later, or immediately if `asked`."""
+        """Update metadata, and audit the bucket every `every_s` seconds. `asked` skips the backoff after a failure."""
         now, self.is_requested = self._context.clock.boot_s(), False
         if asked:
             self._retries.clear()
@@ -75,7 +76,7 @@ class BucketAudit:
             await self._update_metadata()
         except (BlobError, ReplicaError, OSError) as error:
             self._retries.failed(self.name)
-            self.trouble = f"{self.name} could not be compared with the log and is tried again within the hour: {error}"
+            self.trouble = f"the audit of bucket {self.name} failed and will be retried within an hour: {error}"
             retry_s = self._retries.wait_s(self.name)
             log.warning("event=audit_waits store=%s retry_s=%.0f error=%s", self.name, retry_s, error)
             return
@@ -87,21 +88,21 @@ class BucketAudit:
         return bool(nodes) and nodes[0].peer == self._context.peer
 
     async def _audit(self) -> None:
-        # The state is read before the bucket: a file is uploaded before it is reported.
-        rows = await self._cluster.read(partial(file_rows, holder=self.name))
+        # Read the cluster state before listing the bucket, because a file is uploaded before it is reported.
+        digests = await self._cluster.read(partial(file_rows, holder=self.name))
         contents = await self._store.contents()
-        unlisted = contents.files.keys() - rows.known
+        unlisted = contents.files.keys() - digests.known
         self.contents, self._orphans = contents, {digest for digest in unlisted if not contents.is_own(digest)}
         self.other_owner = contents.owner if contents.owner != contents.cluster_id else ""
-        # Missing files are reported first, since others count on them and a delete may fail.
-        missing = sorted(rows.held - contents.files.keys())
+        # Report missing files first, because other nodes rely on these copies and a later deletion may fail.
+        missing = sorted(digests.held - contents.files.keys())
         await self._context.propose_all([DropHolder(digest, self.name) for digest in missing])
         await self._store.check_owner()
-        await self._write_metadata([d for d in contents.files if d in rows.known and not contents.is_described(d)])
+        await self._write_metadata([d for d in contents.files if d in digests.known and not contents.is_described(d)])
         expired = [d for d in sorted(unlisted - self._orphans) if contents.files[d].age_s >= UNKNOWN_OBJECT_AGE_S]
         garbage = await self._cluster.unlisted(expired, self.name)
-        # Metadata is written before its file, so a failed upload leaves some behind.
-        leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in rows.known]
+        # Metadata is written before its file, so a failed upload leaves metadata without a file.
+        leftovers = [d for d in contents.metadata_without_file(UNKNOWN_OBJECT_AGE_S) if d not in digests.known]
         await self._delete([*garbage, *leftovers], contents)
         if contents.inherited and not self._orphans:
             await self._store.finish_takeover()
@@ -129,7 +130,7 @@ class BucketAudit:
         if digests:
             self._orphans = self._orphans - digests
             if not self._orphans:
-                self._audited_s = float("-inf")  # the next audit finishes the takeover
+                self._audited_s = float("-inf")  # The next audit finishes the takeover.
 
     async def orphans(self) -> set[str]:
         """Return the digests of the orphans that the last audit found. Raises ReplicaError."""
@@ -141,7 +142,7 @@ class BucketAudit:
         return await _in_parallel(partial(self._store.describe, contents), digests) if contents else []
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
-        """Delete those of `digests` that are orphans, and return them. Raises BlobError and ReplicaError."""
+        """Delete the orphans among `digests` and return their digests. Raises BlobError and ReplicaError."""
         contents = self.contents
         if contents is None:
             return []
@@ -160,7 +161,7 @@ class BucketAudit:
 
 
 async def _in_parallel(request: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
-    """Send one request per item, a few at a time. Raise the first error."""
+    """Send one request per item, in concurrent batches. Raise the first error."""
     results: list[R] = []
     for start in range(0, len(items), CONCURRENT_REQUESTS):
         results += await asyncio.gather(*map(request, items[start : start + CONCURRENT_REQUESTS]))

@@ -1,7 +1,7 @@
-"""Queries about files that are answered only by the cluster that the agent joined.
+"""Artifact queries whose results are guaranteed to come from the cluster that the agent joined.
 
-A follower sends proposals to whichever cluster runs at its voters' addresses, and notices a different cluster only
-afterwards. The answer "unknown file" from a restored or empty cluster must never lead to a deletion.
+A follower sends proposals to whichever cluster runs at its voters' addresses, and detects a different cluster only
+afterwards. An "unknown file" response from a restored or empty cluster must never cause a file to be deleted.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from statemachine.state import State
 
 T = TypeVar("T")
 
-#: files per read, which keeps each read of the state short
+#: Maximum number of files per query, which keeps each read of the cluster state short.
 READ_BATCH = 2000
 POLL_S = 0.05
 
 
 class ClusterFiles:
-    """Belongs to one event loop. All methods raise ReplicaError."""
+    """Queries one cluster about artifacts. Use it from a single event loop. All methods can raise ReplicaError."""
 
     def __init__(self, context: AgentContext, cluster_id: str) -> None:
         self._context = context
@@ -43,13 +43,13 @@ class ClusterFiles:
         return value
 
     async def listed(self, digests: Collection[str]) -> set[str]:
-        """Return those of `digests` that the local state lists."""
+        """Return the subset of `digests` that the local copy of the cluster state lists."""
         return await self.read(lambda state: {digest for digest in digests if digest in state.artifacts})
 
     async def unlisted(self, digests: Sequence[str], holder: str) -> list[str]:
-        """Return those of `digests` that the cluster does not list, and record `holder` for the others.
+        """Return the digests that the cluster does not list, and register `holder` as storing all the others.
 
-        The local state may be stale, as on a partitioned node, so the question goes through the log.
+        The local state may be stale, for example on a partitioned node, so the check goes through the Raft log.
         """
         results = await self._context.propose_all([AddHolder(digest, holder) for digest in digests])
         unknown = [
@@ -76,7 +76,7 @@ class ClusterFiles:
             await asyncio.sleep(POLL_S)
 
     async def metadata(self, digests: Sequence[str]) -> dict[str, ArtifactMetadata]:
-        """Return the current metadata of those files that the cluster lists."""
+        """Return the current metadata of the given files, omitting files that the cluster does not list."""
         records: dict[str, ArtifactMetadata] = {}
         for start in range(0, len(digests), READ_BATCH):
             records |= await self.read(partial(self._metadata, digests[start : start + READ_BATCH]))
@@ -86,16 +86,16 @@ class ClusterFiles:
         return {
             digest: ArtifactMetadata(
                 self.cluster_id,
-                replace(row, holders=(), doubted=()),
+                replace(artifact, holders=(), doubted=()),
                 state.models.get(digest),
                 state.derivations.get(digest),
             )
             for digest in digests
-            if (row := state.artifacts.get(digest)) is not None
+            if (artifact := state.artifacts.get(digest)) is not None
         }
 
     async def models(self, holder: str) -> list[str]:
-        """Return the digests of the models that a node or bucket holds."""
+        """Return the digests of the models that a node or bucket stores."""
         return await self.read(
             lambda state: [d for d in state.models if (row := state.artifacts.get(d)) and holder in row.holders]
         )

@@ -1,10 +1,12 @@
-"""Keeping a node's file store and the log consistent: listing, eviction and scrubbing.
+"""Keeps a node's artifact store consistent with the cluster state, through listing, eviction and scrubbing.
 
-list    report missing and additional copies to the log; delete unlisted files of this cluster, and keep
-        those of other clusters as orphans; store metadata next to each listed file
-evict   when over the quota: delete built projects without jobs, which count too; then release copies in the log before
-        they are deleted; the log keeps the last copy
-scrub   read every file again, slowly; replace damaged copies
+Listing reports missing and unregistered copies to the cluster. It deletes this cluster's unlisted files, keeps other
+clusters' files as orphans, and stores metadata next to each listed file.
+
+Eviction runs when the store exceeds its quota. It first deletes unused project builds, which count towards the quota.
+It then asks the cluster to release copies before deleting them. The cluster never releases the last copy of a file.
+
+Scrubbing slowly rereads every file and replaces corrupt copies.
 """
 
 from __future__ import annotations
@@ -35,61 +37,61 @@ from statemachine.state import State
 
 log = logging.getLogger(__name__)
 
-#: a copy that the log did not release is not asked for again for this time
+#: Delay before asking again to release a copy that the cluster refused to release.
 REFUSED_S = 300.0
-#: evict until this share of the quota is used
+#: Eviction continues until usage falls to this fraction of the quota.
 EVICT_TO = 0.95
-#: bytes read between two waits for the rate limit
+#: Number of bytes that the scrubber reads between calls to the rate limiter.
 CHUNK_BYTES = 4 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
 class FileRows:
-    """What the replicated state says about files: all known digests, and those that one holder has."""
+    """The digests of all artifacts in the cluster state, and of the artifacts that one node or bucket stores."""
 
     known: frozenset[str]
     held: frozenset[str]
 
 
 def file_rows(state: State, holder: str) -> FileRows:
-    held = frozenset(d for d, row in state.artifacts.items() if holder in row.holders)
+    held = frozenset(digest for digest, artifact in state.artifacts.items() if holder in artifact.holders)
     return FileRows(frozenset(state.artifacts), held)
 
 
 class Inventory:
-    """The files of one node. Belongs to one event loop."""
+    """Tracks and evicts the files in one node's artifact store. Use it from a single event loop."""
 
     def __init__(
         self, context: AgentContext, cluster: ClusterFiles, fail: Callable[[str], None], check_now: Callable[[], None]
     ) -> None:
-        """`fail` takes the text of an error; `check_now` asks for another listing soon."""
+        """Create the inventory. `fail` is called with each error message; `check_now` requests an early listing."""
         self._context = context
         self._cluster = cluster
         self._ownership = StoreOwnership(context.blobs)
         self.name = context.peer
-        #: unlike a bucket, a store always belongs to the cluster of its node
+        #: Always empty: unlike a bucket, a node's store always belongs to the node's cluster.
         self.other_owner = ""
-        #: true once the files of other clusters have been set aside
+        #: Whether the files of other clusters have been set aside as orphans.
         self.is_owned = False
         self._orphans: set[str] = set()
-        #: held while orphans are moved or deleted
+        #: Held while orphans are being moved or deleted.
         self._moving = asyncio.Lock()
-        #: by digest: a hash of the metadata that is on the disk
+        #: Hash of the metadata on disk, by artifact digest.
         self._described: dict[str, int] = {}
         self._fail = fail
         self._check_now = check_now
         self.files: list[StoredFile] = []
-        #: wall time of the last listing; 0: none yet
+        #: Wall-clock time of the last listing, or 0 before the first listing.
         self.listed_at_ms = 0
         self.evicted = 0
-        #: by digest: until when the log is not asked again to release it
+        #: Earliest time at which to ask the cluster again to release a copy, by digest.
         self._refused_until_s: dict[str, float] = {}
 
     async def reconcile(self) -> None:
-        """List the directory and bring the log and the directory in line. Raises ReplicaError."""
+        """List the store directory and reconcile it with the cluster state. Raises ReplicaError."""
         context = self._context
-        # The state is read before the directory: a file is stored before its holder is reported.
-        rows = await self._cluster.read(partial(file_rows, holder=context.peer))
+        # Read the cluster state before listing the directory, because a file is stored before it is reported.
+        digests = await self._cluster.read(partial(file_rows, holder=context.peer))
         async with self._moving:
             self._orphans = await context.on_disk(self._ownership.orphans)
         await self.take_back_listed()
@@ -97,22 +99,22 @@ class Inventory:
         await context.on_disk(context.blobs.used_bytes)
         self.listed_at_ms = context.clock.wall_ms()
         stored = {file.digest for file in self.files}
-        missing = sorted(rows.held - stored)
-        strays = sorted(d for d in stored & rows.known if d not in rows.held)
+        missing = sorted(digests.held - stored)
+        unregistered = sorted(d for d in stored & digests.known if d not in digests.held)
         commands: list[Command] = [DropHolder(digest, context.peer) for digest in missing]
-        # After a lost answer or a crash, a file may be here that the log does not attribute to this node.
-        commands += [AddHolder(digest, context.peer) for digest in strays]
+        # After a lost response or a crash, this node may store files that the cluster does not know it has.
+        commands += [AddHolder(digest, context.peer) for digest in unregistered]
         await context.propose_all(commands)
-        await self._set_aside_foreign(sorted(stored - rows.known))
+        await self._set_aside_foreign(sorted(stored - digests.known))
         self._described = {digest: value for digest, value in self._described.items() if digest in stored}
-        await self.write_metadata(sorted(stored & rows.known))
+        await self.write_metadata(sorted(stored & digests.known))
         age_s = context.options.blob_min_age_s
-        unnamed = await context.on_disk(context.blobs.unreferenced, rows.known, age_s)
-        gone = await self._cluster.unlisted([digest for digest in unnamed if digest in stored], context.peer)
-        swept = set(await context.on_disk(context.blobs.sweep, gone, age_s))
-        self.files = [file for file in self.files if file.digest not in swept and file.digest not in self._orphans]
-        if swept or missing or strays:
-            log.info("event=files_listed deleted=%d missing=%d found=%d", len(swept), len(missing), len(strays))
+        unreferenced = await context.on_disk(context.blobs.unreferenced, digests.known, age_s)
+        garbage = await self._cluster.unlisted([digest for digest in unreferenced if digest in stored], context.peer)
+        deleted = set(await context.on_disk(context.blobs.sweep, garbage, age_s))
+        self.files = [file for file in self.files if file.digest not in deleted and file.digest not in self._orphans]
+        if deleted or missing or unregistered:
+            log.info("event=files_listed deleted=%d missing=%d found=%d", len(deleted), len(missing), len(unregistered))
 
     async def _set_aside_foreign(self, unlisted: Sequence[str]) -> None:
         """Turn the unlisted files of other clusters into orphans. The remaining files then belong to this cluster."""
@@ -127,7 +129,7 @@ class Inventory:
         self.is_owned = True
 
     async def take_back_listed(self) -> None:
-        """Return the orphans that the cluster now lists to the store. Raises ReplicaError and OSError."""
+        """Move orphans that the cluster now lists back into the store. Raises ReplicaError and OSError."""
         context = self._context
         async with self._moving:
             listed = await self._cluster.listed(self._orphans) if self._orphans else set()
@@ -139,7 +141,7 @@ class Inventory:
         await context.propose_all([AddHolder(digest, context.peer) for digest in sorted(listed)])
 
     async def write_metadata(self, digests: Sequence[str] = ()) -> None:
-        """Update the metadata of these files and of newly stored ones. Raises ReplicaError."""
+        """Update the metadata of the given files and of newly stored files. Raises ReplicaError."""
         blobs = self._context.blobs
         records = await self._cluster.metadata([*digests, *blobs.undescribed.copy()])
 
@@ -155,8 +157,8 @@ class Inventory:
             if records:
                 await self._context.on_disk(write)
         except OSError as error:
-            # On a full disk, the deletions that follow must still run.
-            self._fail(f"the metadata of files cannot be written: {trouble_with(blobs.root, error)}")
+            # Do not raise: on a full disk, the deletions that follow must still run.
+            self._fail(f"cannot write artifact metadata: {trouble_with(blobs.root, error)}")
 
     async def orphans(self) -> set[str]:
         """Return the digests of the orphans in this node's store. Raises ReplicaError."""
@@ -167,7 +169,7 @@ class Inventory:
         return await self._context.on_disk(self._ownership.describe, digests)
 
     async def purge(self, digests: Sequence[str]) -> list[str]:
-        """Delete those of `digests` that are orphans, and return them. Raises ReplicaError and OSError."""
+        """Delete the orphans among `digests` and return their digests. Raises ReplicaError and OSError."""
         context = self._context
         async with self._moving:
             orphans = await self._cluster.unlisted([d for d in digests if d in self._orphans], context.peer)
@@ -177,152 +179,153 @@ class Inventory:
         return orphans
 
     async def evict(self, wanted_bytes: int = 0) -> None:
-        """Delete the least recently used files until the store, with `wanted_bytes` more, is within its quota."""
+        """Delete the least recently used files until another `wanted_bytes` fit within the store's quota."""
         blobs = self._context.blobs
         if not blobs.quota_bytes:
             return
         projects = self._context.projects
-        most = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
-        if blobs.taken_bytes <= most or await self._context.on_disk(blobs.used_bytes) <= most:
+        limit_bytes = blobs.quota_bytes - wanted_bytes - (projects.size_bytes if projects is not None else 0)
+        if blobs.taken_bytes <= limit_bytes or await self._context.on_disk(blobs.used_bytes) <= limit_bytes:
             return
         if projects is not None and await projects.delete_unused():
             await self.evict(wanted_bytes)
             return
         self.files = await self._context.on_disk(blobs.stored)
-        excess = blobs.taken_bytes - min(most, int(blobs.quota_bytes * EVICT_TO))
+        excess_bytes = blobs.taken_bytes - min(limit_bytes, int(blobs.quota_bytes * EVICT_TO))
         now = self._context.clock.boot_s()
         unused_since_s = self._context.clock.wall_ms() / 1000 - self._context.options.evict_min_age_s
-        chosen: list[StoredFile] = []
+        candidates: list[StoredFile] = []
         for file in sorted(self.files, key=lambda file: file.used_s):
-            if excess <= 0 or len(chosen) >= BATCH:
+            if excess_bytes <= 0 or len(candidates) >= BATCH:
                 break
             if file.used_s > unused_since_s or file.digest in self._context.transfers.arrived:
-                continue  # the log may not know yet that it is here
+                continue  # The cluster may not know about this copy yet.
             if self._refused_until_s.get(file.digest, 0.0) <= now and blobs.begin_delete(file.digest):
-                chosen.append(file)
-                excess -= file.size_bytes
-        await self._release(chosen)
-        if not chosen:
+                candidates.append(file)
+                excess_bytes -= file.size_bytes
+        await self._release(candidates)
+        if not candidates:
             self._fail(
-                f"the store is over its quota of {blobs.quota_bytes} bytes and no file can be deleted{self._hint()}"
+                f"the artifact store exceeds its quota of {blobs.quota_bytes} bytes "
+                f"and no file can be evicted{self._hint()}"
             )
 
-    async def _release(self, chosen: list[StoredFile]) -> None:
-        """Release copies in the log, and delete those that it released."""
-        if not chosen:
+    async def _release(self, candidates: list[StoredFile]) -> None:
+        """Ask the cluster to release the given copies, and delete the copies that it releases."""
+        if not candidates:
             return
         context, blobs, now = self._context, self._context.blobs, self._context.clock.boot_s()
         try:
-            results = await context.propose([ReleaseHolder(file.digest, context.peer) for file in chosen])
+            results = await context.propose([ReleaseHolder(file.digest, context.peer) for file in candidates])
         except ReplicaError:
-            # They may have been released; the next listing reports them as additional copies.
-            for file in chosen:
+            # The copies may have been released. If so, the next listing registers them again.
+            for file in candidates:
                 blobs.cancel_delete(file.digest)
             raise
-        back: list[Command] = []
-        freed = 0
-        for file, result in zip(chosen, results, strict=True):
+        reregistrations: list[Command] = []
+        freed_bytes = 0
+        for file, result in zip(candidates, results, strict=True):
             if not isinstance(result, Done):
                 blobs.cancel_delete(file.digest)
                 self._refused_until_s[file.digest] = now + REFUSED_S
             elif not result.value:
-                # The log does not know this copy, so it did not check that there is another one.
+                # The cluster does not know about this copy, so it did not check that another copy exists.
                 blobs.cancel_delete(file.digest)
                 self._check_now()
             elif await context.on_disk(blobs.finish_delete, file.digest):
-                freed += file.size_bytes
+                freed_bytes += file.size_bytes
                 self.evicted += 1
             else:
-                back.append(AddHolder(file.digest, context.peer))
-        if back:
-            await context.propose(back)
-        if freed:
-            log.info("event=evicted bytes=%d asked=%d", freed, len(chosen))
+                reregistrations.append(AddHolder(file.digest, context.peer))
+        if reregistrations:
+            await context.propose(reregistrations)
+        if freed_bytes:
+            log.info("event=evicted bytes=%d asked=%d", freed_bytes, len(candidates))
 
     async def make_room(self, digest: str, size_bytes: int) -> bool:
-        """Evict until a file fits into the quota; false when it does not."""
+        """Evict files until a new file fits within the quota. Return False if it still does not fit."""
         blobs = self._context.blobs
         if not blobs.quota_bytes or blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
         await self.evict(size_bytes)
         if blobs.taken_bytes + size_bytes <= blobs.quota_bytes:
             return True
-        self._fail(f"no room for the file {digest} of {size_bytes} bytes within the quota{self._hint()}")
+        self._fail(f"artifact {digest} ({size_bytes} bytes) does not fit within the store's quota{self._hint()}")
         return False
 
     def _hint(self) -> str:
-        return "; orphans count towards it, see `ringrift-node artifacts orphans`" if self._orphans else ""
+        return "; orphans count towards the quota, see `ringrift-node artifacts orphans`" if self._orphans else ""
 
 
 class Scrubber:
-    """Reads the stored files again and replaces damaged copies. Belongs to one event loop."""
+    """Verifies the checksums of stored files and replaces corrupt copies. Use it from a single event loop."""
 
     def __init__(self, context: AgentContext, rng: random.Random) -> None:
         self._context = context
         self._rng = rng
         self._limiter = RateLimiter(context.options.scrub_bytes_per_s)
-        #: every file is read once in this time
+        #: Every file is verified once per interval.
         self.every_ms = Artifacts().scrub_ms
-        #: files that other nodes reported as damaged here; they are read first
+        #: Local files that other nodes reported as corrupt. These are verified first.
         self.doubted: set[str] = set()
         self.scrubbed = self.quarantined = 0
 
     async def read_all(self) -> None:
-        """Read every file once, spread over `every_ms`."""
+        """Verify every file once, spreading the reads over `every_ms`."""
         files = await self._context.on_disk(self._context.blobs.digests)
-        order = sorted(files)
-        # A random start, so that a node that restarts often reaches every file.
-        at = self._rng.randrange(len(order)) if order else 0
-        began = self._context.clock.boot_s()
-        for done, digest in enumerate(order[at:] + order[:at], 1):
+        sorted_digests = sorted(files)
+        # Start at a random file, so that a node that restarts often still verifies every file.
+        start_index = self._rng.randrange(len(sorted_digests)) if sorted_digests else 0
+        start_s = self._context.clock.boot_s()
+        for verified_count, digest in enumerate(sorted_digests[start_index:] + sorted_digests[:start_index], 1):
             await self._read_again(digest)
-            await self._rest(began + done * self.every_ms / 1000 / len(order))
-        if not order:
-            await self._rest(began + self._context.options.storage_every_s)
+            await self._rest(start_s + verified_count * self.every_ms / 1000 / len(sorted_digests))
+        if not sorted_digests:
+            await self._rest(start_s + self._context.options.storage_every_s)
 
     async def _rest(self, until_s: float) -> None:
-        """Wait, but check reported files at once."""
+        """Sleep until `until_s`, but keep verifying files that are reported as corrupt."""
         while True:
             for digest in sorted(self.doubted):
                 await self._read_again(digest)
-            left_s = until_s - self._context.clock.boot_s()
-            if left_s <= 0:
+            remaining_s = until_s - self._context.clock.boot_s()
+            if remaining_s <= 0:
                 return
-            await asyncio.sleep(min(left_s, self._context.options.storage_every_s))
+            await asyncio.sleep(min(remaining_s, self._context.options.storage_every_s))
 
     async def _read_again(self, digest: str) -> None:
-        """Check the digest of one file, and replace it if it is damaged."""
+        """Verify the digest of one file, and replace the file if it is corrupt."""
         path = self._context.blobs.path(digest)
-        doubted = digest in self.doubted
+        was_reported = digest in self.doubted
         self.doubted.discard(digest)
         if path is None:
             return
         try:
-            actual = await self.digest(path)
+            actual_digest = await self.digest(path)
         except FileNotFoundError:
-            return  # evicted meanwhile
+            return  # The file was evicted in the meantime.
         self.scrubbed += 1
-        if actual == digest:
-            if doubted:
+        if actual_digest == digest:
+            if was_reported:
                 await self._context.propose([AddHolder(digest, self._context.peer)])
             return
         await self.replace_bad_copy(digest)
 
     async def digest(self, path: Path) -> str:
-        """The sha256 of a file, read within the rate limit. Raises OSError."""
-        hashed = hashlib.sha256()
+        """Compute the SHA-256 digest of a file, reading within the rate limit. Raises OSError."""
+        hasher = hashlib.sha256()
         with path.open("rb") as file:
             while chunk := await self._context.on_disk(file.read, CHUNK_BYTES):
-                await self._context.on_disk(hashed.update, chunk)
+                await self._context.on_disk(hasher.update, chunk)
                 await self._limiter.take(len(chunk))
-        return hashed.hexdigest()
+        return hasher.hexdigest()
 
     async def replace_bad_copy(self, digest: str) -> None:
-        """Quarantine a damaged copy, report it, and fetch a good one."""
-        aside = await self._context.on_disk(self._context.blobs.quarantine, digest)
+        """Quarantine a corrupt copy, report it to the cluster, and fetch an intact copy."""
+        quarantine_path = await self._context.on_disk(self._context.blobs.quarantine, digest)
         self.quarantined += 1
-        log.error("event=bad_copy digest=%s kept_at=%s", digest, aside)
+        log.error("event=bad_copy digest=%s kept_at=%s", digest, quarantine_path)
         await self._context.propose([DropHolder(digest, self._context.peer)])
-        item = await self._context.resolved(digest)
-        if item.holders:
-            await self._context.transfers.fetch(item, partial(self._context.resolved, digest))
+        artifact = await self._context.resolved(digest)
+        if artifact.holders:
+            await self._context.transfers.fetch(artifact, partial(self._context.resolved, digest))

@@ -1,11 +1,11 @@
-"""An S3-compatible bucket as one more holder of files. The only module that uses obstore.
+"""Stores artifact copies in an S3-compatible bucket. This is the only module that uses obstore.
 
-    PREFIX/ringrift-cluster                 the ID of the cluster that owns the prefix, perhaps followed by INHERITED
-    PREFIX/ab/abcdef...                     a complete file, named by its sha256
-    PREFIX/metadata/CLUSTER/abcdef....json  the file's metadata in a cluster that stored or listed it
+    PREFIX/ringrift-cluster                 the ID of the cluster that owns the prefix, optionally followed by INHERITED
+    PREFIX/ab/abcdef...                     a complete file, named by its SHA-256 digest
+    PREFIX/metadata/CLUSTER/abcdef....json  the file's metadata, from a cluster that stored or listed the file
 
-Credentials come from the environment (AWS_ACCESS_KEY_ID and so on, or the role of the machine) or from a file like
-~/.aws/credentials. They never appear in an error or a log.
+Credentials come from the environment (AWS_ACCESS_KEY_ID and related variables, or the machine's role) or from a file in
+the format of ~/.aws/credentials. Credentials never appear in error or log messages.
 """
 
 from __future__ import annotations
@@ -46,43 +46,43 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 OWNER_OBJECT = "ringrift-cluster"
-#: size of the parts of an upload; larger when there would be more than MOST_PARTS
+#: Part size for multipart uploads. It is increased if a file would need more than `MOST_PARTS` parts.
 PART_BYTES = 8 * 1024 * 1024
 PARTS_AT_A_TIME = 4
 MOST_PARTS = 10_000
-#: bytes of a download that the library collects
+#: Minimum chunk size in which obstore delivers a download.
 CHUNK_BYTES = 256 * 1024
-#: a cancelled upload has this long to delete its parts
+#: Time allowed for a cancelled upload to delete its parts.
 TAKE_BACK_S = 5.0
 CONNECT_TIMEOUT = timedelta(seconds=5)
-#: a download fails when nothing arrives for this time
+#: A download fails if no data arrives for this long.
 SILENCE = timedelta(seconds=60)
 RETRY = {"max_retries": 3, "retry_timeout": timedelta(seconds=60)}
-#: The library does not see the progress of an upload, so this limits each part: four at a time need 0.3 Mbit/s. A
-#: failed part is sent again while its signature is valid (15 minutes).
+#: Timeout for uploading one part, because obstore cannot observe upload progress. Four concurrent parts need 0.3 Mbit/s
+#: to meet it. A failed part is retried while its signature is valid (15 minutes).
 PART_TIME = timedelta(minutes=15)
 PART_RETRY = {"max_retries": 20, "retry_timeout": timedelta(minutes=14)}
-#: the library requires a limit for a whole request; a download that exceeds it continues with the next request
+#: obstore requires a timeout for the whole request. A download that exceeds it resumes with the next request.
 NO_LIMIT = timedelta(days=7)
 _URL = re.compile(r"(?:s3://)?([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])((?:/[A-Za-z0-9._-]+)*)/?")
-#: an answer to a request with a header that the service does not know
+#: Matches the response to a request with a header that the service does not support.
 _NOT_IMPLEMENTED = re.compile(r"\b501 Not Implemented\b|<Code>NotImplemented</Code>")
 _QUOTED = re.compile(r"""[“”„"].*[“”"]|[‘’'].*[‘’']""")  # noqa: RUF001
 _KEYS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token", "region")
 _METADATA_KEY = re.compile(r"metadata/([^/]+)/([0-9a-f]{64})\.json")
 _FILE_KEY = re.compile(r"([0-9a-f]{2})/(\1[0-9a-f]{62})")
-#: Follows the owner's ID while the prefix has files of another cluster. Earlier releases would delete those files;
-#: they read this as a different ID and refuse the prefix.
+#: Suffix of the owner's ID while the prefix contains files of another cluster. Earlier releases would delete those
+#: files, but the suffix makes them see a different ID and reject the prefix.
 INHERITED = " inherited"
 PERMISSIONS = "s3:ListBucket, s3:GetObject, s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload"
 
 
 class StoreError(SourceFailed):
-    """The object store failed; the text contains its answer."""
+    """An object store request failed. The message includes the store's response."""
 
 
 class StoreMisconfigured(StoreError):  # noqa: N818
-    """The configuration of the object store is wrong; the text says what to change."""
+    """The object store configuration is invalid. The message explains what to change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,12 +97,12 @@ class Bucket:
 
     @property
     def name(self) -> str:
-        """Its name among holders, and the label of nodes with access to it."""
+        """The bucket's name in an artifact's list of holders, and the label of nodes that can access the bucket."""
         return f"{STORE}{self.bucket}{'/' if self.prefix else ''}{self.prefix}"
 
 
 def parse(url: str) -> tuple[str, str]:
-    """(bucket, prefix) of s3://BUCKET/PREFIX or BUCKET. Raises ValueError."""
+    """Parse s3://BUCKET/PREFIX or BUCKET into (bucket, prefix). Raises ValueError."""
     match = _URL.fullmatch(url)
     if match is None or len(url) > 100:
         raise ValueError("must be s3://BUCKET or s3://BUCKET/PREFIX")
@@ -110,32 +110,35 @@ def parse(url: str) -> tuple[str, str]:
 
 
 def credentials_in(path: Path) -> dict[str, str]:
-    """The keys of the section `default`, or of the only one. Raises StoreMisconfigured, which never quotes the file."""
+    """Read the keys from the `default` section of a credentials file, or from its only section.
+
+    Raises StoreMisconfigured, whose message never includes the file's contents.
+    """
     parser = configparser.ConfigParser(interpolation=None, default_section="\0")
     try:
         parser.read_string(text_files.read(path.expanduser()))
     except OSError as error:
-        raise StoreMisconfigured(f"the credentials file {path} cannot be read ({trouble_with(path, error)})") from None
+        raise StoreMisconfigured(f"cannot read the credentials file {path} ({trouble_with(path, error)})") from None
     except text_files.BadText as error:
-        raise StoreMisconfigured(f"the credentials file {path} cannot be read ({error})") from None
+        raise StoreMisconfigured(f"cannot read the credentials file {path} ({error})") from None
     except configparser.Error:
         raise StoreMisconfigured(
-            f"{path} is no file of credentials; it needs the lines [default],"
+            f"{path} is not a valid credentials file; expected the lines [default],"
             " aws_access_key_id = ... and aws_secret_access_key = ..."
         ) from None
     sections = parser.sections()
     section = "default" if "default" in sections else sections[0] if len(sections) == 1 else ""
-    found = {key: parser[section][key].strip() for key in _KEYS if section and key in parser[section]}
-    if not {"aws_access_key_id", "aws_secret_access_key"} <= found.keys():
-        raise StoreMisconfigured(f"{path} has no section [default] with aws_access_key_id and aws_secret_access_key")
-    for key, value in found.items():
+    credentials = {key: parser[section][key].strip() for key in _KEYS if section and key in parser[section]}
+    if not {"aws_access_key_id", "aws_secret_access_key"} <= credentials.keys():
+        raise StoreMisconfigured(f"{path} has no [default] section with aws_access_key_id and aws_secret_access_key")
+    for key, value in credentials.items():
         if _QUOTED.fullmatch(value):
-            raise StoreMisconfigured(f"{path} has {key} in quotes, which would be part of it; take them out")
-    return found
+            raise StoreMisconfigured(f"{path}: remove the quotes around {key}; they would be read as part of the value")
+    return credentials
 
 
 class _Source(io.FileIO):
-    """A file to upload. Reads fail once it is `ended`, which makes the library fail the upload."""
+    """A file being uploaded. Setting `ended` makes reads fail, which makes obstore abort the upload."""
 
     ended = False
 
@@ -146,23 +149,24 @@ class _Source(io.FileIO):
 
 
 class S3ObjectStore:
-    """One bucket, for one cluster. Belongs to one event loop. All calls raise StoreError."""
+    """One cluster's client for a bucket. Use it from a single event loop. All methods can raise StoreError."""
 
     def __init__(self, bucket: Bucket, cluster_id: str) -> None:
-        """Raises StoreMisconfigured."""
+        """Create the client. Raises StoreMisconfigured."""
         self.name = bucket.name
         self._cluster_id = cluster_id
-        #: the cluster that owned the prefix when that was last read
+        #: ID of the cluster that owned the prefix when the owner object was last read.
         self._owner: str | None = None
         self._store = _connect(bucket, {"read_timeout": SILENCE, "timeout": NO_LIMIT}, RETRY)
-        # A read timeout would count from the beginning of an upload to its answer.
+        # Uploads have no read timeout, because it would cover the whole time from the start of an upload to its
+        # response.
         self._uploads = _connect(bucket, {"timeout": PART_TIME}, PART_RETRY)
 
     @asynccontextmanager
     async def open(self, digest: str, have: int) -> AsyncIterator[Rest]:
-        """The file without its first `have` bytes, as a `Source` gives it. Raises NotStored."""
+        """Stream a file from byte offset `have`, following the `Source` protocol. Raises NotStored."""
         if self._owner is None:
-            # Any cluster may read. This tells a missing bucket from a missing file.
+            # Any cluster may read files. Reading the owner distinguishes a missing bucket from a missing file.
             await self._read_owner()
         import obstore
         from obstore.exceptions import NotFoundError
@@ -171,38 +175,39 @@ class S3ObjectStore:
         with self._as_store_errors():
             try:
                 if have and have >= (await obstore.head_async(self._store, key))["size"]:
-                    have = 0  # it is another file, and all of it has to be seen
+                    have = 0  # The object does not match the partial download, so read it from the start.
                 options: GetOptions = {"range": {"offset": have}} if have else {}
-                found = await obstore.get_async(self._store, key, options=options)
+                response = await obstore.get_async(self._store, key, options=options)
             except (FileNotFoundError, NotFoundError):
-                raise NotStored(f"{self.name} does not have it") from None
-            yield have, found.stream(min_chunk_size=CHUNK_BYTES)
+                raise NotStored(f"{self.name} does not contain the file") from None
+            yield have, response.stream(min_chunk_size=CHUNK_BYTES)
 
     async def put(self, digest: str, source: Path) -> None:
-        """Store a verified file. It appears whole or not at all.
+        """Upload a verified file atomically.
 
-        A failed or cancelled upload leaves no parts in the store, unless the store does not answer.
+        A failed or cancelled upload leaves no parts in the store, unless the store is unreachable.
         """
         await self._claim()
         import obstore
 
         with _Source(source) as file, self._as_store_errors():
-            part = max(PART_BYTES, -(-source.stat().st_size // MOST_PARTS))
-            putting = obstore.put_async(
-                self._uploads, _key(digest), file, chunk_size=part, max_concurrency=PARTS_AT_A_TIME
+            part_bytes = max(PART_BYTES, -(-source.stat().st_size // MOST_PARTS))
+            request = obstore.put_async(
+                self._uploads, _key(digest), file, chunk_size=part_bytes, max_concurrency=PARTS_AT_A_TIME
             )
-            upload = asyncio.ensure_future(putting)
+            upload = asyncio.ensure_future(request)
             try:
                 await asyncio.shield(upload)
             except asyncio.CancelledError:
-                # The library deletes the parts of an upload that fails, but not of one that is cancelled.
+                # obstore deletes the parts of a failed upload, but not the parts of a cancelled upload.
                 file.ended = True
-                upload.add_done_callback(lambda over: over.cancelled() or over.exception())  # nobody waits for it
+                # Nothing awaits the upload, so retrieve its exception here.
+                upload.add_done_callback(lambda task: task.cancelled() or task.exception())
                 await asyncio.wait([upload], timeout=TAKE_BACK_S)
                 raise
 
     async def put_metadata(self, record: ArtifactMetadata) -> None:
-        """Store the metadata of a file, which makes the file this cluster's."""
+        """Store the metadata of a file, which marks the file as belonging to this cluster."""
         assert record.artifact is not None
         await self._claim()
         await self._write(_metadata_key(self._cluster_id, record.artifact.digest), metadata.encode(record))
@@ -216,14 +221,14 @@ class S3ObjectStore:
         now = datetime.now(UTC)
         with self._as_store_errors():
             async for page in obstore.list(self._store):
-                for row in page:
-                    modified = row["last_modified"]
+                for object_info in page:
+                    modified = object_info["last_modified"]
                     entry = BucketObject(
-                        row["size"], int(modified.timestamp() * 1000), (now - modified).total_seconds()
+                        object_info["size"], int(modified.timestamp() * 1000), (now - modified).total_seconds()
                     )
-                    if match := _FILE_KEY.fullmatch(row["path"]):
+                    if match := _FILE_KEY.fullmatch(object_info["path"]):
                         contents.files[match[2]] = entry
-                    elif match := _METADATA_KEY.fullmatch(row["path"]):
+                    elif match := _METADATA_KEY.fullmatch(object_info["path"]):
                         contents.metadata.setdefault(match[2], {})[match[1]] = entry
         return contents
 
@@ -239,7 +244,7 @@ class S3ObjectStore:
         return Orphan(digest, file.size_bytes, file.modified_ms, record, metadata.detect_format(head))
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
-        """Delete a file, and then the metadata that these clusters stored for it."""
+        """Delete a file, and then the metadata that the given clusters stored for it."""
         await self._claim()
         import obstore
         from obstore.exceptions import NotFoundError
@@ -249,7 +254,7 @@ class S3ObjectStore:
                 await obstore.delete_async(self._store, key)
 
     async def check_owner(self) -> None:
-        """Read the owner again, and raise StoreMisconfigured if it is another cluster."""
+        """Reread the owner of the prefix, and raise StoreMisconfigured if another cluster owns it."""
         self._owner = None
         await self._claim()
 
@@ -260,19 +265,20 @@ class S3ObjectStore:
             await self.check_owner()
 
     async def finish_takeover(self) -> None:
-        """Record that no file of another cluster remains."""
+        """Record that the prefix no longer contains files of another cluster."""
         await self.check_owner()
         await self._write(OWNER_OBJECT, self._cluster_id.encode())
 
     async def _claim(self) -> None:
-        """Check that this cluster owns the prefix: two clusters that list the same file must not both delete it."""
+        """Check that this cluster owns the prefix, so that two clusters never both delete a file that they list."""
         if self._owner == self._cluster_id:
             return
         owner = (await self._read_owner()).removesuffix(INHERITED)
         if owner != self._cluster_id:
             raise StoreMisconfigured(
-                f"{self.name} belongs to cluster {owner[:64]!r}, this is {self._cluster_id!r}, so it is read-only; if "
-                "that cluster is gone, run `ringrift-node artifacts claim-bucket`, which keeps its files; otherwise "
+                f"{self.name} is read-only because it belongs to cluster {owner[:64]!r}, not to this cluster "
+                f"({self._cluster_id!r}); if the owning cluster no longer exists, run "
+                "`ringrift-node artifacts claim-bucket`, which keeps the existing files; otherwise "
                 "give this cluster its own prefix"
             )
 
@@ -303,29 +309,29 @@ class S3ObjectStore:
             await obstore.put_async(self._store, key, content, use_multipart=False)
 
     async def _sign(self) -> None:
-        """Write the cluster's id into a prefix that has none, unless another cluster is quicker."""
+        """Create the owner object with this cluster's ID, unless another cluster creates it first."""
         import obstore
         from obstore.exceptions import AlreadyExistsError, GenericError
 
-        mark = self._cluster_id.encode()
+        owner = self._cluster_id.encode()
         async for page in obstore.list(self._store):
-            if any(_FILE_KEY.fullmatch(row["path"]) for row in page):
+            if any(_FILE_KEY.fullmatch(object_info["path"]) for object_info in page):
                 # The owner object was deleted, so it is unknown which cluster stored these files.
-                mark += INHERITED.encode()
+                owner += INHERITED.encode()
                 break
         try:
-            await obstore.put_async(self._store, OWNER_OBJECT, mark, mode="create", use_multipart=False)
+            await obstore.put_async(self._store, OWNER_OBJECT, owner, mode="create", use_multipart=False)
         except AlreadyExistsError:
             return
         except GenericError as error:
             if not _NOT_IMPLEMENTED.search(str(error)):
                 raise
-            # Backblaze B2 and others know no conditional writes.
-            await obstore.put_async(self._store, OWNER_OBJECT, mark, use_multipart=False)
+            # Backblaze B2 and some other services do not support conditional writes.
+            await obstore.put_async(self._store, OWNER_OBJECT, owner, use_multipart=False)
 
     @contextmanager
     def _as_store_errors(self) -> Iterator[None]:
-        """Raise errors of the library as a StoreError of one line, without signed addresses and headers."""
+        """Convert obstore errors to a single-line StoreError that omits signed URLs and headers."""
         from obstore.exceptions import BaseError, PermissionDeniedError, UnauthenticatedError
 
         try:
@@ -333,11 +339,11 @@ class S3ObjectStore:
         except (PermissionDeniedError, UnauthenticatedError) as error:
             if "AccessDenied" in str(error):
                 raise StoreError(
-                    f"{self.name} denies access (403); the credentials need {PERMISSIONS}. Without s3:ListBucket, "
+                    f"{self.name} denied access (403); the credentials need {PERMISSIONS}. Without s3:ListBucket, "
                     f"S3 also responds 403 for a missing object, such as {OWNER_OBJECT} in a new prefix"
                 ) from None
-            text = f"{self.name} refuses this node's credentials ({type(error).__name__})"
-            raise StoreError(f"{text}; see AWS_ACCESS_KEY_ID or object_store_credentials_file") from None
+            text = f"{self.name} rejected this node's credentials ({type(error).__name__})"
+            raise StoreError(f"{text}; check AWS_ACCESS_KEY_ID or object_store_credentials_file") from None
         except (BaseError, FileNotFoundError) as error:
             raise StoreError(f"{self.name}: {_plain(str(error))}") from None
 
@@ -351,30 +357,30 @@ def _metadata_key(cluster_id: str, digest: str) -> str:
 
 
 def _plain(text: str) -> str:
-    """The first line of an error, without what may be a signed address or a header."""
+    """Return the first line of an error message, without anything that could be a signed URL or a header."""
     line = text.strip().partition("\n")[0]
     return re.sub(r"(?i)([?&]|x-amz-|authorization|credential|signature)\S*", "", line)[:300]
 
 
 def check_config(bucket: Bucket) -> None:
-    """Check the configuration without a connection. Raises StoreMisconfigured."""
+    """Validate the bucket configuration without connecting. Raises StoreMisconfigured."""
     _connect(bucket, {}, RETRY)
 
 
-def _connect(bucket: Bucket, times: Mapping[str, timedelta], retry: Mapping[str, Any]) -> S3Store:
+def _connect(bucket: Bucket, timeouts: Mapping[str, timedelta], retry: Mapping[str, Any]) -> S3Store:
     try:
         from obstore.store import S3Store
     except ImportError:
-        raise StoreMisconfigured("an object store needs the package obstore; install ringrift-cluster[s3]") from None
+        raise StoreMisconfigured("object stores require the obstore package; install ringrift-cluster[s3]") from None
     keys = credentials_in(bucket.credentials) if bucket.credentials is not None else {}
-    # Many stores do not support the request that deletes several objects at once.
+    # Many object stores do not support bulk delete requests.
     config: dict[str, Any] = {"bucket": bucket.bucket, "disable_bulk_delete": True}
     region = bucket.region or keys.get("region") or os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
     config["region"] = region or "us-east-1"
     if bucket.endpoint:
-        # The library prefers AWS_ENDPOINT_URL_S3 of the environment to `endpoint`.
+        # Set both keys, because obstore prefers the AWS_ENDPOINT_URL_S3 environment variable to `endpoint`.
         config["endpoint"] = config["aws_endpoint_url_s3"] = bucket.endpoint
-    options: Any = {"connect_timeout": CONNECT_TIMEOUT, "allow_http": bucket.endpoint.startswith("http://"), **times}
+    options: Any = {"connect_timeout": CONNECT_TIMEOUT, "allow_http": bucket.endpoint.startswith("http://"), **timeouts}
     return S3Store(
         prefix=bucket.prefix or None,
         config=config,  # type: ignore[arg-type]
@@ -385,9 +391,10 @@ def _connect(bucket: Bucket, times: Mapping[str, timedelta], retry: Mapping[str,
 
 
 def _provider(keys: Mapping[str, str]) -> Callable[[], S3Credential]:
-    """The credentials of a file, all of them.
+    """Return a credential provider that uses only the keys from a credentials file.
 
-    As settings they would be completed from the environment, whose AWS_SESSION_TOKEN belongs to other keys.
+    If the keys were passed as settings, obstore would add AWS_SESSION_TOKEN from the environment, although that token
+    belongs to other keys.
     """
     credential: S3Credential = {
         "access_key_id": keys["aws_access_key_id"],
@@ -409,22 +416,22 @@ class ObjectStoreSync:
         scrubber: Scrubber,
         fail: Callable[[str], None],
     ) -> None:
-        """`fail` takes the text of an error."""
+        """Create the uploader. `fail` is called with each error message."""
         self._context = context
         self._object_store = object_store
         self._cluster = cluster
         self._scrubber = scrubber
         self._fail = fail
         self._transfers = context.transfers
-        #: files that this node has uploaded
+        #: Number of files that this node has uploaded.
         self.stored = 0
 
     def takes(self, store: str) -> bool:
-        """Whether this node has access to the store, and the store answered lately."""
+        """Return whether this node can access the object store and is not backing off after a failure."""
         return self._object_store.name == store and not self._transfers.backoff.wait_s(store)
 
     async def put(self, copy: Copy) -> bool:
-        """Verify a file of this node and upload it; returns whether it is stored."""
+        """Verify a local file and upload it. Return whether the upload succeeded."""
         object_store, backoff = self._object_store, self._transfers.backoff
         path = self._context.blobs.location(copy.digest)
         with self._context.blobs.pinned([copy.digest]):
@@ -433,12 +440,12 @@ class ObjectStoreSync:
                     await self._scrubber.replace_bad_copy(copy.digest)
                     return False
                 await self._transfers.limiter.take(copy.size_bytes)
-                # The metadata comes first, so that the bucket never has a file of unknown origin.
+                # Write the metadata first, so that the bucket never contains a file of unknown origin.
                 for record in (await self._cluster.metadata([copy.digest])).values():
                     await object_store.put_metadata(record)
                 await object_store.put(copy.digest, path)
             except FileNotFoundError:
-                return False  # evicted meanwhile
+                return False  # The file was evicted in the meantime.
             except BlobError as error:
                 backoff.failed(object_store.name)
                 self._fail(str(error))

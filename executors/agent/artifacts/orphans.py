@@ -1,4 +1,4 @@
-"""The orphans of one node, in its store and in its bucket: reporting, listing and purging."""
+"""Reports, lists and purges orphans (files of other clusters) in a node's store and in its bucket."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ log = logging.getLogger(__name__)
 
 
 class OrphanHolder(Protocol):
-    """A node's store or a bucket. The methods raise BlobError, ReplicaError and OSError."""
+    """A node's store or a bucket that may contain orphans. Methods can raise BlobError, ReplicaError and OSError."""
 
     name: str
-    #: the other cluster that owns the holder, if any
+    #: ID of the other cluster that owns this store or bucket, or empty.
     other_owner: str
 
     async def orphans(self) -> set[str]: ...
@@ -33,7 +33,7 @@ class OrphanHolder(Protocol):
 
 
 class NodeOrphans:
-    """Belongs to one event loop."""
+    """Tracks the orphans in a node's store and bucket. Use it from a single event loop."""
 
     def __init__(
         self, context: AgentContext, cluster: ClusterFiles, inventory: Inventory, bucket: BucketAudit | None
@@ -42,18 +42,18 @@ class NodeOrphans:
         self._cluster = cluster
         self._inventory = inventory
         self.bucket = bucket
-        #: the number of orphans by holder, as of the last report
+        #: Number of orphans in each store or bucket, as of the last report.
         self.counts: dict[str, int] = {}
 
     def holders(self) -> dict[str, OrphanHolder]:
-        """Return, by name, the holders whose orphans this node has determined."""
+        """Return the store and bucket, by name, once this node has scanned them for orphans."""
         holders: list[OrphanHolder] = [self._inventory] if self._inventory.is_owned else []
         if self.bucket is not None and self.bucket.contents is not None:
             holders.append(self.bucket)
         return {holder.name: holder for holder in holders}
 
     async def report(self) -> None:
-        """Update the counts in the cluster state if they have changed. Raises ReplicaError."""
+        """Update the orphan counts in the cluster state if they have changed. Raises ReplicaError."""
         counts = {name: count for name, holder in self.holders().items() if (count := len(await holder.orphans()))}
         for name, count in counts.items():
             if count > self.counts.get(name, 0):

@@ -1,12 +1,12 @@
-"""The storage service of one node: when each of its tasks runs, and its status.
+"""The storage service of a node, which schedules these tasks and reports their status:
 
-report       files that arrived and holders that sent wrong bytes, at once
-inventory    compare the directory with the log, and keep it within its quota
-replicator   make the copies that the plan assigns to this node
-store_sync   with access to an object store: upload files
-audit        compare the object store with the log from time to time
-orphans      report the files of other clusters that are kept
-scrubber     read every file again, slowly
+report       immediately report received files, and nodes that sent corrupt data
+inventory    reconcile the store directory with the cluster state, and enforce the quota
+replicator   create the copies that the replication plan assigns to this node
+store_sync   upload files to the object store, if this node can access one
+audit        periodically compare the object store with the cluster state
+orphans      report retained files that belong to other clusters
+scrubber     slowly verify the checksum of every file
 """
 
 from __future__ import annotations
@@ -37,23 +37,23 @@ from statemachine.state import State
 
 log = logging.getLogger(__name__)
 
-#: files that are fetched for those who ask this node, at a time
+#: Maximum number of concurrent fetches for clients that request a file from this node.
 MOST_BROUGHT = 16
-#: files that arrive within this time are reported together
+#: Files that arrive within this window are reported in one batch.
 GATHER_S = 0.05
 
 
 def _orders(state: State, peer: str) -> tuple[Artifacts, int, set[str]]:
-    """The settings, the number of requested syncs, and the files of this peer that were reported as damaged."""
+    """Return the artifact settings, the count of requested syncs, and this node's files reported as corrupt."""
     doubted = {d for d in state.index.doubted if peer in state.artifacts[d].doubted}
     return state.artifact_rules, state.cluster.syncs, doubted
 
 
 class StorageService:
-    """Belongs to the event loop that calls `run`."""
+    """Runs the storage tasks of one node. Use it only from the event loop that calls `run`."""
 
     def __init__(self, context: AgentContext, rng: random.Random | None = None, cluster_id: str = "") -> None:
-        """`cluster_id` defaults to the current cluster of the replica."""
+        """Create the service. `cluster_id` defaults to the replica's current cluster."""
         self._context = context
         self._transfers = context.transfers
         self._cluster = cluster = ClusterFiles(context, cluster_id)
@@ -65,21 +65,21 @@ class StorageService:
         )
         self.audit = BucketAudit(context, object_store, cluster) if object_store else None
         self.orphans = NodeOrphans(context, cluster, self.inventory, self.audit)
-        #: by config, as of the last check
+        #: Champion model of each config, as of the last check.
         self._champions: dict[str, str] = {}
         self.replicator = Replicator(context, self.inventory, self.store_sync, self._fail)
         self._check_requested = asyncio.Event()
-        #: make missing copies at once: this machine may be about to stop
+        #: Whether to create missing copies immediately, because this machine may be about to stop.
         self._urgent = False
-        #: set when a requested check is complete
+        #: Set when a requested check is complete.
         self._checked = asyncio.Event()
-        #: the number of requested syncs at the last check; None before the first
+        #: Count of requested syncs at the last check, or None before the first check.
         self._syncs: int | None = None
         self._listed_s = self._planned_s = float("-inf")
-        #: by digest
+        #: Fetches in progress for client requests, by digest.
         self._bringing: dict[str, asyncio.Task[None]] = {}
         self._last_error = ""
-        #: something failed in the present check
+        #: Whether an error occurred during the current check.
         self._failed = False
 
     def status(self) -> StorageStatus:
@@ -104,7 +104,7 @@ class StorageService:
         )
 
     def bring(self, digest: str) -> None:
-        """Begin to fetch a file that somebody asks this node for, with the rights of this node instead of theirs."""
+        """Start fetching a file that a client requested, using this node's permissions instead of the client's."""
         if digest not in self._bringing and len(self._bringing) < MOST_BROUGHT:
             task = asyncio.create_task(self._bring(digest), name=f"fetch of {digest}", context=Context())
             self._bringing[digest] = task
@@ -112,33 +112,33 @@ class StorageService:
 
     async def _bring(self, digest: str) -> None:
         try:
-            item = await self._context.resolved(digest)
-            if await self.inventory.make_room(digest, item.size_bytes):
-                await self._transfers.fetch_once(digest, item.size_bytes, item.holders, item.store_nodes)
+            artifact = await self._context.resolved(digest)
+            if await self.inventory.make_room(digest, artifact.size_bytes):
+                await self._transfers.fetch_once(digest, artifact.size_bytes, artifact.holders, artifact.store_nodes)
         except (ReplicaError, BlobError, OSError) as error:
             self._fail(str(error) or type(error).__name__)
             log.warning("event=restore_failed digest=%s error=%s", digest, error)
 
     def check_now(self) -> None:
-        """Check the directory and the replication plan now."""
+        """Trigger an immediate check of the store directory and the replication plan."""
         self._listed_s = self._planned_s = float("-inf")
         self._check_requested.set()
 
     def replicate_now(self) -> None:
-        """Copy files that only this node has to storage nodes, now."""
+        """Trigger immediate replication to storage nodes of the files that only this node has."""
         self._urgent = True
         self._checked.clear()
         self.check_now()
 
     async def replicate_within(self, within_s: float) -> None:
-        """Like `replicate_now`, and waits until each copy was tried, at most for `within_s`."""
+        """Call `replicate_now`, then wait up to `within_s` seconds until every copy has been attempted."""
         self.replicate_now()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 await self._checked.wait()
 
     async def run(self) -> None:
-        """Runs until cancelled. A failed task is repeated and does not affect the others."""
+        """Run the storage tasks until cancelled. A failed task is retried and does not affect the other tasks."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._repeat(self._report))
             group.create_task(self._repeat(self._check))
@@ -149,14 +149,14 @@ class StorageService:
             try:
                 await step()
             except (ReplicaError, BlobError, OSError) as error:
-                said = trouble_with(self._context.blobs.root, error) if isinstance(error, OSError) else error
-                self._fail(str(said) or type(error).__name__)
+                cause = trouble_with(self._context.blobs.root, error) if isinstance(error, OSError) else error
+                self._fail(str(cause) or type(error).__name__)
                 log.warning("event=storage_waits step=%s error=%s", step.__name__.strip("_"), self._last_error)
                 await asyncio.sleep(self._context.options.storage_every_s)
 
-    def _fail(self, sentence: str) -> None:
-        """Show an error in the status until a whole check succeeds."""
-        self._last_error = sentence
+    def _fail(self, message: str) -> None:
+        """Show an error in the storage status until a complete check succeeds."""
+        self._last_error = message
         self._failed = True
 
     async def _report(self) -> None:
@@ -165,9 +165,9 @@ class StorageService:
         await asyncio.sleep(GATHER_S)
         transfers.to_report.clear()
         arrived = sorted(transfers.arrived)[:BATCH]
-        wrong = sorted(transfers.wrong)[:BATCH]
+        corrupt = sorted(transfers.wrong)[:BATCH]
         commands: list[Command] = [AddHolder(digest, self._context.peer) for digest in arrived]
-        commands += [DoubtHolder(digest, holder, self._context.peer) for digest, holder in wrong]
+        commands += [DoubtHolder(digest, holder, self._context.peer) for digest, holder in corrupt]
         absent = sorted(transfers.absent)[:BATCH]
         if transfers.object_store is not None:
             commands += [DropHolder(digest, transfers.object_store.name) for digest in absent]
@@ -175,13 +175,13 @@ class StorageService:
             await self._context.propose(commands)
             transfers.absent.difference_update(absent)
             transfers.arrived.difference_update(arrived)
-            transfers.wrong.difference_update(wrong)
+            transfers.wrong.difference_update(corrupt)
         finally:
             if transfers.arrived or transfers.wrong or transfers.absent:
                 transfers.to_report.set()
 
     async def _check(self) -> None:
-        """Do what is due, then wait for the next check."""
+        """Run the storage tasks that are due, then wait for the next check."""
         (rules, syncs, doubted) = await self._context.read(partial(_orders, peer=self._context.peer))
         self.scrubber.every_ms = rules.scrub_ms
         self.scrubber.doubted |= doubted
@@ -190,7 +190,7 @@ class StorageService:
         try:
             await self._do_due(rules, asked=asked)
         except (ReplicaError, BlobError, OSError):
-            self._urgent |= asked  # what was asked for is repeated in full
+            self._urgent |= asked  # Retry the requested sync in full.
             raise
         try:
             async with asyncio.timeout(self._context.options.storage_every_s):
@@ -200,7 +200,7 @@ class StorageService:
         self._check_requested.clear()
 
     async def _do_due(self, rules: Artifacts, *, asked: bool) -> None:
-        """List the directory, make copies and compare the object store, each when it is time or `asked` for."""
+        """Run the listing, replication and bucket audit if they are due, or if `asked` is true."""
         now = self._context.clock.boot_s()
         if asked:
             self.replicator.restart()
@@ -209,7 +209,7 @@ class StorageService:
             try:
                 await self.inventory.reconcile()
             except ReplicaError:
-                self._listed_s = float("-inf")  # retried at the next check, since orphans wait for it
+                self._listed_s = float("-inf")  # Retry at the next check, because orphan handling needs a listing.
                 raise
         await self._update_ownership()
         await self.inventory.evict()
@@ -230,7 +230,7 @@ class StorageService:
         await self.orphans.report()
 
     async def _update_ownership(self) -> None:
-        """Take back listed orphans, and write the metadata of new files and of promoted or demoted models."""
+        """Restore orphans that are now listed, and write metadata for new files and promoted or demoted models."""
         await self.inventory.take_back_listed()
         champions = await self._cluster.read(lambda state: dict(state.index.champions))
         models: list[str] = []

@@ -1,1 +1,1 @@
-"""Programs that run outside the queue: trial runs, showing games and playing against a model."""
+"""Programs that run outside the work queue: trial runs, game replays and play against a model."""

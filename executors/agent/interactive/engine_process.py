@@ -1,4 +1,4 @@
-"""`GameProgram`: a program that answers positions while people play against a model."""
+"""`GameProgram`: an engine process that evaluates positions while a user plays against a model."""
 
 from __future__ import annotations
 
@@ -20,20 +20,21 @@ from executors.engines.protocol import NoTurn, Turn
 from executors.types import Report
 from statemachine.settings.templates import Template
 
-#: how long a program may take for one answer, and how long it stays when nobody asks
+#: Timeout for one engine response, and the idle time after which the engine is stopped.
 ANSWER_S, IDLE_S = 120.0, 300.0
-#: between the end of its input and SIGKILL
+#: Grace period between closing the engine's input and SIGKILL.
 GRACE_S = 2.0
-#: how often it is looked whether the program still runs while it is waited for
+#: Interval for checking that the engine is still running while waiting for it.
 LOOK_S = 0.1
-#: moves of models between two of the person
+#: Maximum number of model moves between two moves of the user.
 MAX_ROUND = 500
 
 
 class GameProgram:
-    """Runs from its making until it is closed, or until nobody has asked for a while.
+    """An engine process that runs from construction until it is closed or has been idle for `idle_s`.
 
-    It has a shim like a job, so it ends also when this process is killed. `play` and `turn` block.
+    Like a job, the engine runs under a shim, so it stops even if this process is killed. `play` and `turn` are
+    blocking.
     """
 
     def __init__(
@@ -46,17 +47,17 @@ class GameProgram:
         idle_s: float = IDLE_S,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`place` is a directory that it has for itself. Raises NoTurn."""
+        """Start the engine, with `place` as its private working directory. Raises NoTurn."""
         self._place = place
         self._idle_s = idle_s
         self._clock = clock
         self._closed = threading.Event()
         self._asking = False
-        #: set once the program has ended and its directory is gone
+        #: Set once the engine has exited and its directory has been deleted.
         self._over = threading.Event()
-        #: of the pipes, which are closed when nobody asks any more
+        #: Protects the pipes, so that they are closed only when no request is in progress.
         self._lock = threading.Lock()
-        #: when it answered last
+        #: Time of the engine's last response.
         self.used_s = clock()
         self._report: Report | None = None
         self._error = ""
@@ -64,14 +65,14 @@ class GameProgram:
         shutil.rmtree(place, ignore_errors=True)
         try:
             place.mkdir(parents=True, mode=0o700)
-            # Somebody waits for its answers, so it has the priority of other commands.
+            # A user is waiting for the responses, so run the engine at normal CPU priority.
             self._trial = Trial(
                 place, replace(in_place(program), nice=0), params, {"model": model}, config=config, grace_s=GRACE_S
             )
             self._pipes = place / "asked", place / "answered"
             for pipe in self._pipes:
                 os.mkfifo(pipe, 0o600)
-            # Read and write, since there is no reader yet.
+            # Open in read-write mode, because the pipe has no reader yet.
             self._writer = os.open(self._pipes[0], os.O_RDWR | os.O_NONBLOCK)
             self._reader = os.open(self._pipes[1], os.O_RDONLY | os.O_NONBLOCK)
         except (TrialError, OSError) as error:
@@ -84,38 +85,38 @@ class GameProgram:
         return not self._over.is_set() and not self._should_end()
 
     def close(self) -> None:
-        """End the program at once. Any thread may call it, and it does not wait."""
+        """Kill the engine without waiting for it to exit. Thread-safe."""
         self._closed.set()
         self._trial.kill()
 
     def wait(self) -> None:
-        """Return when the program has ended and its directory is gone."""
+        """Wait until the engine has exited and its directory has been deleted."""
         self._over.wait()
 
     def play(self, moves: Sequence[str], player: int) -> tuple[Turn, ...]:
-        """The position after these moves, and those after each move of the model until `player` is to move.
+        """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
-        Raises BadMove, after which it can be asked again, and NoTurn.
+        Raises NoTurn, and BadMove. The engine remains usable after BadMove.
         """
-        played, found = list(moves), [self.turn(moves)]
-        while (turn := found[-1]).moves and turn.player != player:
-            if len(found) > MAX_ROUND:
-                raise NoTurn(f"player {player} was not to move for {MAX_ROUND} moves")
-            played.append(turn.choice)
-            found[-1] = replace(turn, move=turn.moves[turn.choice])
-            found.append(self.turn(played))
-        return tuple(found)
+        history, turns = list(moves), [self.turn(moves)]
+        while (turn := turns[-1]).moves and turn.player != player:
+            if len(turns) > MAX_ROUND:
+                raise NoTurn(f"player {player} did not get a turn within {MAX_ROUND} moves")
+            history.append(turn.choice)
+            turns[-1] = replace(turn, move=turn.moves[turn.choice])
+            turns.append(self.turn(history))
+        return tuple(turns)
 
     def turn(self, moves: Sequence[str]) -> Turn:
-        """The position after these moves. Raises as `play`."""
+        """Return the position after `moves`. Raises the same exceptions as `play`."""
         with self._lock:
             self._asking = True
             try:
-                until_s = self._clock() + ANSWER_S
-                self._write(engine_protocol.question(moves), until_s)
-                return engine_protocol.read(self._line(until_s))
+                deadline_s = self._clock() + ANSWER_S
+                self._write(engine_protocol.question(moves), deadline_s)
+                return engine_protocol.read(self._line(deadline_s))
             except NoTurn:
-                self.close()  # nobody knows what its next line would answer
+                self.close()  # Later output could no longer be matched to a request.
                 raise
             finally:
                 self.used_s = self._clock()
@@ -130,34 +131,34 @@ class GameProgram:
     def _line(self, until_s: float) -> bytes:
         while b"\n" not in self._rest:
             if len(self._rest) > engine_protocol.MAX_BYTES:
-                raise NoTurn(f"its program printed a line of more than {engine_protocol.MAX_BYTES >> 20} MiB")
+                raise NoTurn(f"the engine printed a line longer than {engine_protocol.MAX_BYTES >> 20} MiB")
             self._wait(until_s, self._reader)
             if data := os.read(self._reader, 65536):
                 self._rest += data
             else:
-                self._over.wait(LOOK_S)  # it has closed its output, so it ends
+                self._over.wait(LOOK_S)  # The engine has closed its output, so it is about to exit.
         line, _, self._rest = self._rest.partition(b"\n")
         return line
 
     def _wait(self, until_s: float, pipe: int) -> None:
-        """Return when a pipe is ready. Raises NoTurn when the program has ended, or takes too long."""
+        """Wait until a pipe is ready. Raises NoTurn if the engine exits or the deadline passes."""
         ready = False
         while not ready:
             if self._over.is_set():
                 raise self._ended()
             if self._clock() >= until_s:
-                raise NoTurn(f"its program did not answer within {ANSWER_S:.0f} s")
+                raise NoTurn(f"the engine did not respond within {ANSWER_S:.0f} s")
             readers, writers = ([], [pipe]) if pipe == self._writer else ([pipe], [])
             ready = any(select.select(readers, writers, [], LOOK_S))
 
     def _ended(self) -> NoTurn:
         report = self._report
         if self._closed.is_set():
-            return NoTurn("its program was ended; ask again")
+            return NoTurn("the engine was stopped; retry the request")
         if report is None:
             return NoTurn(self._error)
         if report.exit_code == 0:
-            return NoTurn(f"its program ended by itself after {report.seconds:.0f} s")
+            return NoTurn(f"the engine exited unexpectedly after {report.seconds:.0f} s")
         return NoTurn(report.error)
 
     def _should_end(self) -> bool:

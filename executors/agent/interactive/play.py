@@ -1,6 +1,6 @@
-"""`PlayedGames`: has programs of this node answer people who play against models.
+"""`PlayedGames`: runs engine processes on this node for users who play against models.
 
-They take no slot: there are at most two, and each ends when nobody has played for a while.
+The engines do not occupy a job slot. At most two run concurrently, and each stops after a period of inactivity.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from executors.engines.protocol import NoTurn, Turn
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
 
-#: programs that run at a time, moves that are waited for, and answers that are kept for whoever comes back for them
+#: Maximum numbers of concurrent engines, pending move requests, and responses cached for clients that retry.
 PROGRAMS, WAITING, REMEMBERED = 2, 16, 16
-#: a program that was not asked for so long makes room for another model
+#: An engine that has been idle for this long may be replaced by the engine of another model.
 SPARE_S = 30.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.play", "{config}", "{model}"))
 
 
 class TooManyPlayed(Exception):  # noqa: N818 - an answer
-    """Others play on this node; another one can be asked, or this one a little later."""
+    """This node is busy with other players. Use another node or retry later."""
 
 
 class _Running(Struct):
-    """A program, what it was made of, and who asks it now."""
+    """A running engine, the template and parameters that it was started with, and a lock that serializes requests."""
 
     program: GameProgram
     template: Template
@@ -41,41 +41,42 @@ class _Running(Struct):
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def spare(self, now_s: float) -> bool:
-        """Whether another model may have its place."""
+        """Return whether this engine is idle and may be replaced by the engine of another model."""
         return not self.turn.locked() and now_s - self.program.used_s >= SPARE_S
 
 
 class PlayedGames:
-    """Belongs to the event loop of the agent whose context it has."""
+    """Manages the engines that users play against. Use it only from the agent's event loop."""
 
     def __init__(self, context: AgentContext) -> None:
         self._context = context
         self._folder: Path = context.data_dir / "played"
-        shutil.rmtree(self._folder, ignore_errors=True)  # of a node that was killed
+        shutil.rmtree(self._folder, ignore_errors=True)  # Left behind if the node was killed.
         self._numbers = itertools.count()
-        #: by the digest of the model
+        #: Running engines, by model digest.
         self._running: dict[str, _Running] = {}
         self._starting = asyncio.Lock()
         self._answers = SharedAnswers[tuple[str, int, tuple[str, ...]], tuple[Turn, ...]](REMEMBERED)
         self._closed = False
 
     def close(self) -> None:
-        """End the programs."""
+        """Stop all engines."""
         self._closed = True
-        for one in self._running.values():
-            one.program.close()
+        for engine in self._running.values():
+            engine.program.close()
 
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
-        """The position after these moves, and those after each move of the model until `player` is to move.
+        """Return the position after `moves`, then the position after each model move until it is `player`'s turn.
 
-        Raises BadMove, NoTurn and TooManyPlayed, and TimeoutError when it takes longer: whoever asks again gets it.
+        Raises BadMove, NoTurn and TooManyPlayed. Raises TimeoutError after `within_s`; the computation then continues,
+        and a retry receives its result.
         """
-        question = model, player, moves
-        if question not in self._answers and self._answers.waiting >= WAITING:
-            raise TooManyPlayed(f"{WAITING} moves are being thought about on this node")
-        found = await self._answers.get(question, partial(self._play, *question), within_s)
-        self._answers.forget(question)  # its program may be another one when the same is asked again
-        return found
+        request_key = model, player, moves
+        if request_key not in self._answers and self._answers.waiting >= WAITING:
+            raise TooManyPlayed(f"too many pending move requests on this node (limit {WAITING})")
+        turns = await self._answers.get(request_key, partial(self._play, *request_key), within_s)
+        self._answers.forget(request_key)  # Do not cache: a different engine may serve the next identical request.
+        return turns
 
     async def _play(self, model: str, player: int, moves: tuple[str, ...]) -> tuple[Turn, ...]:
         async with self._starting:
@@ -84,37 +85,47 @@ class PlayedGames:
             return await asyncio.to_thread(running.program.play, moves, player)
 
     async def _program(self, model: str) -> _Running:
-        """The program that plays a model, which begins where none does. Raises NoTurn and TooManyPlayed."""
+        """Return the engine for a model, starting it if necessary. Raises NoTurn and TooManyPlayed."""
         context = self._context
         try:
-            found = await context.read(lambda state: find(state, "play", "model", model, BUILT_IN))
-            template, path = await bring(context, found, model)
+            stage_program = await context.read(lambda state: find(state, "play", "model", model, BUILT_IN))
+            template, path = await bring(context, stage_program, model)
         except (NoProgram, ReplicaError) as error:
             raise NoTurn(str(error)) from error
-        known = self._running.get(model)
-        if known and known.program.runs and (known.template, known.params) == (template, found.params):
-            return known
+        existing = self._running.get(model)
+        if (
+            existing
+            and existing.program.runs
+            and (existing.template, existing.params) == (template, stage_program.params)
+        ):
+            return existing
         await self._make_room(model)
         if self._closed:
-            raise NoTurn("this node is leaving")
-        place = self._folder / str(next(self._numbers))
+            raise NoTurn("this node is shutting down")
+        work_dir = self._folder / str(next(self._numbers))
         program = await asyncio.to_thread(
-            GameProgram, place, template, path, found.config, found.params, clock=context.clock.boot_s
+            GameProgram,
+            work_dir,
+            template,
+            path,
+            stage_program.config,
+            stage_program.params,
+            clock=context.clock.boot_s,
         )
-        self._running[model] = _Running(program, template, found.params)
+        self._running[model] = _Running(program, template, stage_program.params)
         return self._running[model]
 
     async def _make_room(self, model: str) -> None:
-        """End what this model had, what nobody uses, and, where that is not enough, what was not used for a while."""
+        """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
         now_s = self._context.clock.boot_s()
-        others = [name for name, one in self._running.items() if name != model and one.program.runs]
-        ending = [name for name in self._running if name not in others]
+        others = [name for name, engine in self._running.items() if name != model and engine.program.runs]
+        to_stop = [name for name in self._running if name not in others]
         if len(others) >= PROGRAMS:
-            longest = min(others, key=lambda name: self._running[name].program.used_s)
-            if not self._running[longest].spare(now_s):
-                raise TooManyPlayed(f"people play against {PROGRAMS} other models on this node")
-            ending.append(longest)
-        for name in ending:
-            gone = self._running.pop(name).program
-            gone.close()
-            await asyncio.to_thread(gone.wait)
+            least_recent = min(others, key=lambda name: self._running[name].program.used_s)
+            if not self._running[least_recent].spare(now_s):
+                raise TooManyPlayed(f"users are already playing against {PROGRAMS} other models on this node")
+            to_stop.append(least_recent)
+        for name in to_stop:
+            program = self._running.pop(name).program
+            program.close()
+            await asyncio.to_thread(program.wait)

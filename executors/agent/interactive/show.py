@@ -1,6 +1,6 @@
-"""`ShownGames`: has programs of this node read games out of kept files, for people who look at them.
+"""`ShownGames`: runs programs on this node that extract games from stored files, so that users can view them.
 
-A program is the built-in one, or that of the project. The file and the number of the game are all that it is told.
+The program is either built in or provided by the project. It receives only the file and the game number.
 """
 
 from __future__ import annotations
@@ -22,62 +22,63 @@ from executors.engines.positions import MAX_BYTES, NoPositions, Position
 from statemachine.replica import ReplicaError
 from statemachine.settings.templates import Template
 
-#: programs that run at a time, games that are waited for, and those that are remembered
+#: Maximum numbers of concurrent programs, pending requests and cached games.
 PROGRAMS, WAITING, REMEMBERED = 2, 16, 16
-#: how long a program may take
+#: Timeout and grace period for one run of the program.
 PROGRAM_S, GRACE_S = 120.0, 2.0
 BUILT_IN = Template(argv=("{python}", "-m", "executors.workloads.show", "{games}", "{number}"))
 
 
 class NotShown(Exception):  # noqa: N818 - an answer
-    """Why a game cannot be shown, in a sentence."""
+    """A game cannot be shown. The message gives the reason."""
 
 
 class TooMany(NotShown):
-    """Others look at games of this node; a moment later it can be asked again."""
+    """This node has too many pending requests to show games. Retry later."""
 
 
 class ShownGames:
-    """Belongs to the event loop of the agent whose context it has."""
+    """Extracts and caches games for viewing. Use it only from the agent's event loop."""
 
     def __init__(self, context: AgentContext) -> None:
         self._context = context
         self._places = asyncio.Queue[Path]()
         for place in range(PROGRAMS):
             self._places.put_nowait(context.data_dir / "shown" / str(place))
-        #: by file and number
+        #: Games by (file digest, game number).
         self._games = SharedAnswers[tuple[str, int], tuple[Position, ...]](REMEMBERED)
         self._closed = Event()
 
     def close(self) -> None:
-        """End the programs that run."""
+        """Stop all running programs."""
         self._closed.set()
 
     async def positions(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
-        """The positions of a game, counted from 1, of a file that the cluster knows.
+        """Return the positions of game `number` (starting at 1) in an artifact.
 
-        Raises NotShown, and TimeoutError when it takes longer: it is read on, and whoever asks again gets it.
+        Raises NotShown. Raises TimeoutError after `within_s`; the extraction then continues, and a retry receives its
+        result.
         """
         game = digest, number
         if game not in self._games and self._games.waiting >= WAITING:
-            raise TooMany(f"{WAITING} games are being read on this node")
+            raise TooMany(f"too many pending requests to show games on this node (limit {WAITING})")
         return await self._games.get(game, partial(self._read, digest, number), within_s)
 
     async def _read(self, digest: str, number: int) -> tuple[Position, ...]:
         context = self._context
         try:
-            found = await context.read(lambda state: find(state, "show", "games", digest, BUILT_IN))
-            program, path = await bring(context, found, digest)
+            stage_program = await context.read(lambda state: find(state, "show", "games", digest, BUILT_IN))
+            program, path = await bring(context, stage_program, digest)
         except (NoProgram, ReplicaError) as error:
             raise NotShown(str(error)) from error
-        place = await self._places.get()
+        work_dir = await self._places.get()
         try:
-            # In a thread of its own: those of the agent's disk have work for jobs.
+            # Use a separate thread, because jobs need the agent's disk threads.
             return await asyncio.to_thread(
-                run, place, program, path, found.config, number, found.params, self._closed.is_set
+                run, work_dir, program, path, stage_program.config, number, stage_program.params, self._closed.is_set
             )
         finally:
-            self._places.put_nowait(place)
+            self._places.put_nowait(work_dir)
 
 
 def run(
@@ -89,25 +90,25 @@ def run(
     params: Mapping[str, str] = MappingProxyType({}),
     interrupted: Callable[[], bool] = lambda: False,
 ) -> tuple[Position, ...]:
-    """Have a program read a game, in a directory that it has for itself; blocks. Raises NotShown.
+    """Run a program in the private directory `place` to extract one game. Blocking. Raises NotShown.
 
-    It only reads, so it has the files of its project themselves and not a copy.
+    The program only reads, so it uses the project's files directly instead of a copy.
     """
     shutil.rmtree(place, ignore_errors=True)
     try:
         place.mkdir(parents=True, mode=0o700)
-        told = {**params, "number": str(number)}
-        trial = Trial(place, in_place(program), told, {"games": file}, config=config, grace_s=GRACE_S)
+        trial_params = {**params, "number": str(number)}
+        trial = Trial(place, in_place(program), trial_params, {"games": file}, config=config, grace_s=GRACE_S)
         report = trial.run(stop_after_s=PROGRAM_S, interrupted=interrupted)
         if report.ended_by != "itself":
-            raise NotShown(f"its program was ended by {report.ended_by} after {report.seconds:.0f} s")
+            raise NotShown(f"the show program was stopped by {report.ended_by} after {report.seconds:.0f} s")
         if report.exit_code:
             raise NotShown(report.error)
-        printed = trial.folder.path / "stdout.log"
+        stdout_path = trial.folder.path / "stdout.log"
         # The shim truncates a log that grows too long, and keeps a part of it in a second file.
-        if printed.stat().st_size > MAX_BYTES or printed.with_name("stdout.log.1").exists():
-            raise NotShown(f"its program printed more than {MAX_BYTES >> 20} MiB")
-        return positions.read(printed.read_bytes())
+        if stdout_path.stat().st_size > MAX_BYTES or stdout_path.with_name("stdout.log.1").exists():
+            raise NotShown(f"the show program printed more than {MAX_BYTES >> 20} MiB")
+        return positions.read(stdout_path.read_bytes())
     except (TrialError, NoPositions, OSError) as error:
         raise NotShown(str(error)) from error
     finally:

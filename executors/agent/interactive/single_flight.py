@@ -1,4 +1,4 @@
-"""`SharedAnswers`: what takes long is worked on once, and whoever asks again gets it."""
+"""`SharedAnswers`: runs a slow computation once and shares its result among identical requests."""
 
 from __future__ import annotations
 
@@ -11,43 +11,44 @@ V = TypeVar("V")
 
 
 class SharedAnswers(Generic[K, V]):
-    """Belongs to one event loop."""
+    """Deduplicates concurrent computations and caches recent results. Use it from a single event loop."""
 
     def __init__(self, remembered: int) -> None:
         self._remembered = remembered
-        #: the one that was asked for last at the end
+        #: Tasks by request, ordered from least to most recently requested.
         self._answers: dict[K, asyncio.Task[V]] = {}
 
     @property
     def waiting(self) -> int:
-        """How many are being worked on."""
-        return sum(not one.done() for one in self._answers.values())
+        """The number of computations in progress."""
+        return sum(not task.done() for task in self._answers.values())
 
     def __contains__(self, question: K) -> bool:
         return question in self._answers
 
     async def get(self, question: K, work: Callable[[], Coroutine[Any, Any, V]], within_s: float) -> V:
-        """The answer, for which `work` begins where nobody has asked yet.
+        """Return the result for `question`, calling `work` only if no such computation is running or cached.
 
-        Raises what that raises, which is not remembered, and TimeoutError when it takes longer: it goes on.
+        Exceptions from `work` are propagated and not cached. Raises TimeoutError after `within_s`, but the computation
+        continues.
         """
-        answer = self._answers.pop(question, None) or self._begin(question, work)
-        self._answers[question] = answer
+        task = self._answers.pop(question, None) or self._begin(question, work)
+        self._answers[question] = task
         try:
             async with asyncio.timeout(within_s):
-                return await asyncio.shield(answer)
+                return await asyncio.shield(task)
         finally:
-            if answer.done() and (answer.cancelled() or answer.exception() is not None):
-                self.forget(question)  # what was wrong may be mended
-            done = [key for key, one in self._answers.items() if one.done()]
-            for old in done[: max(len(done) - self._remembered, 0)]:
-                del self._answers[old]
+            if task.done() and (task.cancelled() or task.exception() is not None):
+                self.forget(question)  # The cause of the failure may be fixed before the next request.
+            finished_keys = [key for key, cached_task in self._answers.items() if cached_task.done()]
+            for expired_key in finished_keys[: max(len(finished_keys) - self._remembered, 0)]:
+                del self._answers[expired_key]
 
     def forget(self, question: K) -> None:
         self._answers.pop(question, None)
 
     def _begin(self, question: K, work: Callable[[], Coroutine[Any, Any, V]]) -> asyncio.Task[V]:
-        answer = asyncio.create_task(work(), name=f"answer {question}")
-        # Perhaps nobody asks again, and asyncio would complain.
-        answer.add_done_callback(lambda one: one.cancelled() or one.exception())
-        return answer
+        task = asyncio.create_task(work(), name=f"answer {question}")
+        # Retrieve the exception, or asyncio logs a warning if no caller awaits the task again.
+        task.add_done_callback(lambda finished: finished.cancelled() or finished.exception())
+        return task

@@ -1,4 +1,4 @@
-"""Programs that a node runs for people, outside the queue: the optional stages of a config, and what they read."""
+"""Finds and prepares the programs and input files of a config's interactive stages, which run outside the queue."""
 
 from __future__ import annotations
 
@@ -23,44 +23,44 @@ from statemachine.settings.templates import Template
 from statemachine.state import State
 from statemachine.work import project_versions
 
-#: the optional stages of a config that are for people
+#: The optional, interactive stages of a config.
 StageName = Literal["show", "play"]
 
 
 class NoProgram(Exception):  # noqa: N818 - an answer
-    """Why a program, or the file that it is for, is not here, in a sentence."""
+    """A stage's program or its input file is not available. The message gives the reason."""
 
 
 class NotFetched(NoProgram):
-    """Files did not come to this node, or could not be stored, which may pass."""
+    """A file could not be fetched or stored on this node. The failure may be transient."""
 
 
 class StageProgram(Struct, frozen=True):
-    """What it takes to run a stage on a file. `program` is None where its template is not there."""
+    """Everything needed to run a stage on a file. `program` is None if the stage's template does not exist."""
 
     stage: StageName
     file: ResolvedInput
     config: str
     program: Template | None
     params: dict[str, str] = {}
-    #: of the program's project, and its packed file
+    #: The code version of the program's project, and the archive of that version.
     version: ProjectVersion | None = None
     packed: ResolvedInput | None = None
 
 
 def find(state: State, stage: StageName, kind: str, digest: str, built_in: Template) -> StageProgram:
-    """The program of a stage for a file of this kind; the built-in one where its config names none."""
-    key = _config_for(state, digest)
-    file, config = queries.resolve(state, kind, digest), state.config(key)
-    named: Stage | None = getattr(config, stage, None)
-    if named is None:
-        # A branch plays the game of its parent.
-        told = {} if config is None else {k: v for k, v in config.initial.params.items() if k == CONFIG}
-        return StageProgram(stage, file, key, built_in, told)
-    program = state.template(named.template)
-    version = project_versions.of_job(state, program, project_versions.selected_for(state, program, key))
+    """Return the program that runs a stage on a file, or `built_in` if the file's config does not define the stage."""
+    config_name = _config_for(state, digest)
+    file, config = queries.resolve(state, kind, digest), state.config(config_name)
+    stage_settings: Stage | None = getattr(config, stage, None)
+    if stage_settings is None:
+        # An experiment branch plays the same game as its parent config.
+        params = {} if config is None else {k: v for k, v in config.initial.params.items() if k == CONFIG}
+        return StageProgram(stage, file, config_name, built_in, params)
+    program = state.template(stage_settings.template)
+    version = project_versions.of_job(state, program, project_versions.selected_for(state, program, config_name))
     packed = queries.resolve(state, "project", version.digest) if version is not None else None
-    return StageProgram(stage, file, key, program, named.params, version, packed)
+    return StageProgram(stage, file, config_name, program, stage_settings.params, version, packed)
 
 
 def _config_for(state: State, digest: str) -> str:
@@ -69,42 +69,53 @@ def _config_for(state: State, digest: str) -> str:
     return key if state.config(key) is not None else state.index.game_of(key)
 
 
-def with_version(state: State, found: StageProgram, digits: str) -> StageProgram:
-    """The same program as another version of its project has it, which begins with these digits. Raises NoProgram."""
-    project = state.project(found.program.project) if found.program is not None and found.program.project else None
-    version = next((one for one in project.versions if one.digest.startswith(digits)), None) if project else None
+def with_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
+    """Return the stage's program in the code version whose digest starts with `digits`. Raises NoProgram."""
+    project = (
+        state.project(stage_program.program.project)
+        if stage_program.program is not None and stage_program.program.project
+        else None
+    )
+    version = (
+        next((candidate for candidate in project.versions if candidate.digest.startswith(digest_prefix)), None)
+        if project
+        else None
+    )
     if version is None:
-        raise NoProgram(f"no version {digits} of the project is listed any more")
-    return replace(found, version=version, packed=queries.resolve(state, "project", version.digest))
+        raise NoProgram(f"version {digest_prefix} of the project is no longer available")
+    return replace(stage_program, version=version, packed=queries.resolve(state, "project", version.digest))
 
 
-async def bring(context: AgentContext, found: StageProgram, digest: str) -> tuple[Template, Path]:
-    """The program, with the built files of its project, and the file; both are on this node then. Raises NoProgram."""
+async def bring(context: AgentContext, stage_program: StageProgram, digest: str) -> tuple[Template, Path]:
+    """Fetch the input file and build the project. Return the template and the file path. Raises NoProgram."""
     try:
         path = await context.on_disk(context.blobs.touch, digest)
-        path = path or await context.transfers.fetch(found.file, partial(context.resolved, digest))
-        return await _program(context, found), path
+        path = path or await context.transfers.fetch(stage_program.file, partial(context.resolved, digest))
+        return await _program(context, stage_program), path
     except (BuildFailed, BadTree) as error:
         raise NoProgram(str(error)) from error
     except (ReplicaError, BlobError, OSError) as error:
         raise NotFetched(str(error)) from error
 
 
-async def _program(context: AgentContext, found: StageProgram) -> Template:
-    program, packed, projects = found.program, found.packed, context.projects
+async def _program(context: AgentContext, stage_program: StageProgram) -> Template:
+    program, packed, projects = stage_program.program, stage_program.packed, context.projects
     if program is None:
-        raise NoProgram(f"config/{found.config} names a template in `{found.stage}` that does not exist")
+        raise NoProgram(
+            f"the `{stage_program.stage}` stage of config/{stage_program.config} "
+            "refers to a template that does not exist"
+        )
     if not program.project:
         return program
-    if found.version is None or packed is None or projects is None:
-        raise NoProgram(f"the project {program.project} has no version; `ringrift-node workload update` adds one")
-    again = partial(context.resolved, packed.digest)
-    tree = await projects.tree(found.version, partial(context.transfers.fetch, packed, again))
-    return in_tree(program, found.version, tree)
+    if stage_program.version is None or packed is None or projects is None:
+        raise NoProgram(f"project {program.project} has no code version; add one with `ringrift-node workload update`")
+    resolve_holders = partial(context.resolved, packed.digest)
+    tree = await projects.tree(stage_program.version, partial(context.transfers.fetch, packed, resolve_holders))
+    return in_tree(program, stage_program.version, tree)
 
 
 def in_place(program: Template) -> Template:
-    """The program in the files of its project themselves: one that only reads needs no copy of them."""
+    """Return a template that uses the project's files directly, since a read-only program needs no copy of them."""
     if not program.tree:
         return program
     env = {"PYTHONDONTWRITEBYTECODE": "1", **program.env}

@@ -1,4 +1,4 @@
-"""Runs a template once, outside the queue: with the same directory, shim and judgement as a job, and a report."""
+"""Runs a template once, outside the queue, with the same directory layout, shim and result checks as a job."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 LOOK_S = 0.2
-#: the shim ends the program when this process has not renewed the lease for so long
+#: The shim stops the program if this process does not renew the lease within this time.
 LEASE_S = 300.0
 RENEW_S = 30.0
 
 
 class TrialError(Exception):
-    """Why the template could not be tried, in a sentence."""
+    """A trial run of the template could not be started. The message gives the reason."""
 
 
 class Trial:
-    """A prepared run. Call `run` once; the job directory stays."""
+    """A prepared trial run of a template. Call `run` once. The job directory is not deleted afterwards."""
 
     def __init__(
         self,
@@ -57,11 +57,11 @@ class Trial:
         inherited: Mapping[str, str] | None = None,
         program_env_file: Path | None = None,
     ) -> None:
-        """Raises TrialError."""
-        if wrong := templates.validate(template) or output_patterns.slow(template):
-            raise TrialError("; ".join(wrong))
-        if why := engine_modes.unplayed(template.argv, params.get("engine", "")):
-            raise TrialError(why)
+        """Validate the template and prepare the job directory. Raises TrialError."""
+        if problems := templates.validate(template) or output_patterns.slow(template):
+            raise TrialError("; ".join(problems))
+        if engine_error := engine_modes.unplayed(template.argv, params.get("engine", "")):
+            raise TrialError(engine_error)
         self._process: ProcessIdentity | None = None
         self._inherited = dict(os.environ if inherited is None else inherited)
         self._template = template
@@ -70,7 +70,7 @@ class Trial:
         except BadText as error:
             raise TrialError(str(error)) from error
         self._grace_s = template.grace_ms / 1000 or grace_s
-        # Its id gives the seed, and the first models of two configs must differ.
+        # The work ID determines the random seed. Include the config, so that configs get different initial models.
         spec = AddWork(f"trial-{config}".rstrip("-"), "trial", config=config, params=dict(params))
         self._work = Work(spec, WorkStatus.RUNNING, 1, 0, 0)
         job = Job(
@@ -90,7 +90,7 @@ class Trial:
 
     @property
     def env(self) -> dict[str, str]:
-        """What the program's environment adds to or changes in the caller's."""
+        """The environment variables that the program adds or overrides, relative to the caller's environment."""
         return {k: v for k, v in sorted(self.rendered.env.items()) if self._inherited.get(k) != v}
 
     def run(
@@ -101,44 +101,46 @@ class Trial:
         interrupted: Callable[[], bool] = lambda: False,
         pipes: tuple[Path, Path] | None = None,
     ) -> Report:
-        """Start the program and see it to its end; blocks.
+        """Run the program until it exits, and return a report. Blocking.
 
-        `stop_after_s` ends it as the cluster would: SIGTERM, grace, SIGKILL. `interrupted` asks for the same. `pipes`
-        lead to its stdin and from its stdout.
-        Raises TrialError when its shim could not be started.
+        After `stop_after_s`, or when `interrupted` returns True, the program is stopped as the cluster would stop it:
+        SIGTERM, a grace period, then SIGKILL. `pipes` are the paths of the program's stdin and stdout. Raises
+        TrialError if the shim cannot be started.
         """
         boot_id = host.boot_id()
         order = replace(self.rendered, grace_s=self._grace_s)
         if pipes is not None:
             order = replace(order, stdin=str(pipes[0]), stdout=str(pipes[1]))
-        began = time.monotonic()
+        start_s = time.monotonic()
         try:
             process = shim_client.start(self.folder.path, order, shim.boot_s() + LEASE_S, boot_id, self._secrets)
         except OSError as error:
-            raise TrialError(f"its shim could not be started: {error}") from error
+            raise TrialError(f"cannot start the job's shim process: {error}") from error
         self._process = process
-        renewed = began
+        renewed_s = start_s
         reader = ProgressReader.of(self.folder.path, self._template)
-        last, cause, told_at = None, "", 0.0
+        last_progress, stop_cause, stop_requested_s = None, "", 0.0
         while process_control.alive(process, boot_id):
             now = time.monotonic()
-            if now - renewed >= RENEW_S:
+            if now - renewed_s >= RENEW_S:
                 shim_client.renew(self.folder.path, shim.boot_s() + LEASE_S)
-                renewed = now
-            if not cause and (interrupted() or (stop_after_s and now - began >= stop_after_s)):
-                cause, told_at = "asked", now
+                renewed_s = now
+            if not stop_cause and (interrupted() or (stop_after_s and now - start_s >= stop_after_s)):
+                stop_cause, stop_requested_s = "asked", now
                 process_control.stop(process, boot_id)
-            if fresh := self.folder.progress(reader):
-                last = fresh
-                on_progress(fresh)
+            if new_progress := self.folder.progress(reader):
+                last_progress = new_progress
+                on_progress(new_progress)
             process_control.reap(process.pid)
-            time.sleep(LOOK_S)  # progress is in files, which tell of no change
+            time.sleep(LOOK_S)  # Progress is written to files, so it must be polled.
         ended_s = time.monotonic()
-        last = self.folder.progress(reader) or last
-        return self._report(cause, ended_s - began, last, ended_s - told_at if told_at else 0.0)
+        last_progress = self.folder.progress(reader) or last_progress
+        return self._report(
+            stop_cause, ended_s - start_s, last_progress, ended_s - stop_requested_s if stop_requested_s else 0.0
+        )
 
     def kill(self) -> None:
-        """End the program at once; returns before it has ended. Any thread may call it."""
+        """Kill the program without waiting for it to exit. Thread-safe."""
         if self._process is not None:
             process_control.kill(self._process, host.boot_id())
 
@@ -148,14 +150,14 @@ class Trial:
         verdict = collect.judge_job(
             self.folder, self._work, template, cause, lambda: collect.run_result_command(path, template.result)
         )
-        ended = shim_client.exit_record(self.folder.path)
+        exit_record = shim_client.exit_record(self.folder.path)
         report = Report(
             argv=self.rendered.argv,
             cwd=self.rendered.cwd,
             env=self.env,
             verdict="failed",
             exit_code=verdict.exit_code,
-            ended_by=_ended_by(ended),
+            ended_by=_ended_by(exit_record),
             seconds=round(seconds, 2),
             progress=progress,
             stop_seconds=round(stop_seconds, 2),
@@ -163,26 +165,31 @@ class Trial:
         if isinstance(verdict, Success):
             outputs, missing = self._outputs(verdict)
             if not missing:
-                word, counts = "stopped" if verdict.stopped else "completed", verdict.counts
+                outcome, counts = "stopped" if verdict.stopped else "completed", verdict.counts
                 return replace(
-                    report, verdict=word, counts=counts, metrics=verdict.metrics, outputs=outputs, match=verdict.match
+                    report,
+                    verdict=outcome,
+                    counts=counts,
+                    metrics=verdict.metrics,
+                    outputs=outputs,
+                    match=verdict.match,
                 )
             verdict = Failure("no_output", missing, verdict.exit_code)
         return replace(report, error_class=verdict.error_class, error=verdict.error)
 
     def _outputs(self, success: Success) -> tuple[tuple[Made, ...], str]:
-        made = []
+        outputs = []
         for output in success.outputs:
             path = self.folder.output(output.path) if is_below_out(output.path) else None
             if path is None:
-                return (), f"its result.json names the output {output.path!r}, which is not in out/"
-            made.append(Made(output.path, output.kind, path.stat().st_size, output.counts))
-        return tuple(made), ""
+                return (), f"result.json lists the output {output.path!r}, which is not in out/"
+            outputs.append(Made(output.path, output.kind, path.stat().st_size, output.counts))
+        return tuple(outputs), ""
 
 
-def _ended_by(ended: shim_client.ExitRecord | None) -> str:
-    if ended is None:
+def _ended_by(exit_record: shim_client.ExitRecord | None) -> str:
+    if exit_record is None:
         return "a signal of another program to its shim"
-    if ended.signal:
-        return f"signal {ended.signal}"
-    return "itself" if ended.cause == "exited" else ended.cause
+    if exit_record.signal:
+        return f"signal {exit_record.signal}"
+    return "itself" if exit_record.cause == "exited" else exit_record.cause

@@ -1,1 +1,1 @@
-"""Runs one job. `steps` holds the work before and after its program."""
+"""Runs jobs. The `steps` package contains the work that is done before and after a job's process runs."""

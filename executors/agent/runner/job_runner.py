@@ -1,14 +1,14 @@
-"""One job on this node: prepare, start, wait, judge, publish, report.
+"""Runs one job on this node through these phases:
 
-    PREPARING  fetch inputs and checkpoint, make the job directory, start the shim
-    RUNNING    report `running`, replicate checkpoints until the shim ends      (an adopted job may begin here)
-    STOPPING   the same, after the program was told to end
-    WAITING    its program failed and starts again in a while: back to PREPARING
-    ENDED      judge, store the outputs, report until answered
-    REPORTED   kept until the committed jobs show its end
+    PREPARING  fetch the inputs and checkpoint, create the job directory and start the shim
+    RUNNING    report `running` and replicate checkpoints until the shim exits (a reattached job may start here)
+    STOPPING   like RUNNING, but the job process has been asked to stop
+    WAITING    the job process failed; return to PREPARING after the restart delay
+    ENDED      determine the outcome, store the outputs and report the result until the cluster responds
+    REPORTED   keep the job until the local cluster state shows it as finished
 
-What happens before and after the program are steps of one concern each, in `BEFORE` and `AFTER`. `reconcile` decides
-whether a job runs here at all, `restart_policy` whether a failed program starts again.
+`BEFORE` and `AFTER` list the steps that run before and after the job process. `reconcile` decides whether a job runs on
+this node, and `restart_policy` decides whether a failed process is restarted.
 """
 
 from __future__ import annotations
@@ -51,16 +51,16 @@ from statemachine.schema.jobs import Actual
 
 log = logging.getLogger(__name__)
 
-#: answers after which there is nothing left to report about a job
+#: Rejection codes after which there is nothing more to report about a job.
 _SETTLED = frozenset({Code.STALE_FENCE, Code.NOT_FOUND, Code.ILLEGAL_TRANSITION})
 
-#: characters of the reason with which a job is handed back
+#: Maximum length of the reason given when a job is released back to the cluster.
 MAX_REASON = 256
 
 _decode_assignment = msgspec.msgpack.Decoder(Assignment).decode
 _decode_failure = msgspec.msgpack.Decoder(Failure).decode
 
-#: before a program starts, in this order; each may raise Cancelled, NotStarted and OSError
+#: Steps that run in order before the job process starts. Each may raise Cancelled, NotStarted or OSError.
 BEFORE: tuple[Callable[[JobContext, Prepared], Awaitable[None]], ...] = (
     require_template,
     fetch_inputs,
@@ -70,7 +70,7 @@ BEFORE: tuple[Callable[[JobContext, Prepared], Awaitable[None]], ...] = (
     confirm_restart,
     make_folder,
 )
-#: after it has ended, in this order
+#: Steps that run in order after the job process has exited.
 AFTER: tuple[Callable[[JobContext, End], Awaitable[None]], ...] = (
     collect,
     keep_losses,
@@ -83,7 +83,7 @@ AFTER: tuple[Callable[[JobContext, End], Awaitable[None]], ...] = (
 
 
 class JobRunner:
-    """Runs one job under one fence. The agent's loop calls all methods."""
+    """Runs one job under one fencing token. Call its methods from the agent's event loop."""
 
     def __init__(self, context: AgentContext, assignment: Assignment) -> None:
         self.context = context
@@ -92,30 +92,30 @@ class JobRunner:
         self.checkpoint = Checkpoint(context.data_dir, self.job.work, context.blobs)
         self.phase = Phase.PREPARING
         self.process: ProcessIdentity | None = None
-        #: when its program was first started
+        #: Time at which the job process was first started.
         self.started_at_s = 0.0
         self.orders = Orders()
         self.restarts = LocalRestarts()
-        #: an error of the agent itself was reported as its end
+        #: Whether an internal error of the agent has been reported as this job's failure.
         self.fault_reported = False
-        #: how it failed; empty when it did not
+        #: Error class of the job's failure, or empty if the job did not fail.
         self.error_class = ""
-        #: it failed with a CUDA error that may be the device's fault
+        #: Whether the job failed with a CUDA error that a faulty GPU could have caused.
         self.over_cuda = False
         self._starting_report: asyncio.Future[Result | None] | None = None
         self.use_job_dir()
 
     def use_job_dir(self) -> None:
-        """Use the directory of the last start. Each start has its own."""
+        """Switch to the job directory of the latest start. Each restart has its own directory."""
         self.folder = JobDir(self.context.data_dir, *self.key, self.job.work, self.restarts.begun)
         self.progress = ProgressReports(self.folder, self.assignment.template)
         self.losses = LossRecorder.of(self.context.data_dir, self.folder, self.assignment)
 
     @classmethod
     async def adopt(cls, context: AgentContext, record: JobRecord) -> JobRunner | None:
-        """The runner of a job that an earlier node process started; None when its program never ran.
+        """Reattach to a job that an earlier node process started, and return its runner.
 
-        What is left of one that never ran is ended. Raises msgspec.MsgspecError.
+        If the job process never ran, kill any leftover processes and return None. Raises msgspec.MsgspecError.
         """
         runner = cls(context, _decode_assignment(record.assignment))
         runner.started_at_s, runner.orders.stop_cause = record.started_at_s, record.stop_cause
@@ -133,7 +133,7 @@ class JobRunner:
                 await driver.end_leftovers(path)
                 if runner.restarts.failure is None:
                     return None
-                runner.phase = Phase.WAITING  # it ran before, so it cannot be handed back: its restart is made again
+                runner.phase = Phase.WAITING  # The job ran before, so it cannot be released. Retry the restart.
             return runner
         if record.process.pid == 0:
             context.state_db.handle(*runner.key, runner.process)
@@ -141,10 +141,10 @@ class JobRunner:
         if record.stop_cause:
             runner.phase = Phase.STOPPING
             runner.orders.stop_by_s = context.clock.boot_s() + runner.grace_s
-            driver.stop(path, runner.process)  # the earlier node process may have died before it did
+            driver.stop(path, runner.process)  # The earlier node process may have died before sending the signal.
         return runner
 
-    # --- what it is ------------------------------------------------------------------------------
+    # --- Properties ---
 
     @property
     def key(self) -> tuple[str, int]:
@@ -152,16 +152,19 @@ class JobRunner:
 
     @property
     def grace_s(self) -> float:
-        """SIGTERM to SIGKILL; at most half a lease, so that a fresh lease never calls for a stop."""
+        """The time between SIGTERM and SIGKILL. It is at most half a lease, so that a fresh lease never triggers a
+        stop.
+        """
         template = self.assignment.template
         grace_ms = (template.grace_ms if template else 0) or self.context.timing.grace_ms
         return min(grace_ms, self.job.lease_ms / 2) / 1000
 
     @property
     def lease_ends_s(self) -> float:
-        """When the shim would have to end the program.
+        """The time at which the shim must stop the job process unless the lease is renewed.
 
-        Unknown until the cluster has answered this node process; its answers say then whose the job is.
+        This is infinite until the cluster has responded to this node process. The responses then determine who owns the
+        job.
         """
         if not self.context.heard_s:
             return math.inf
@@ -172,7 +175,7 @@ class JobRunner:
         return self.phase in (Phase.RUNNING, Phase.STOPPING)
 
     def local_job(self) -> LocalJob:
-        """The job as `reconcile` compares it with the committed ones."""
+        """Return the job's local state, which `reconcile` compares with the cluster's assignments."""
         return LocalJob(
             *self.key,
             work=self.job.work,
@@ -185,10 +188,10 @@ class JobRunner:
             lease_ends_s=self.lease_ends_s,
         )
 
-    # --- orders of the agent ---------------------------------------------------------------------
+    # --- Requests from the agent ---
 
     def stop(self, cause: str) -> None:
-        """End the program with its grace. `cause` is `asked` or `timeout`."""
+        """Stop the job process gracefully. `cause` is `asked` or `timeout`."""
         self.orders.stop_cause = cause
         self.phase = Phase.STOPPING
         self.orders.stop_by_s = self.context.clock.boot_s() + self.grace_s
@@ -197,41 +200,46 @@ class JobRunner:
             self.context.driver.stop(self.folder.path, self.process)
 
     def kill(self) -> None:
-        """End the program at once; a shim that ignored an earlier kill is killed as well."""
-        again, self.orders.ordered_at_s = self.is_alive and self.orders.ordered_at_s > 0, self.context.clock.boot_s()
+        """Kill the job process immediately. If the shim ignored an earlier request, kill the shim too."""
+        is_repeated, self.orders.ordered_at_s = (
+            self.is_alive and self.orders.ordered_at_s > 0,
+            self.context.clock.boot_s(),
+        )
         if self.process is not None:
             driver = self.context.driver
-            (driver.force_kill if again else driver.kill)(self.folder.path, self.process)
+            (driver.force_kill if is_repeated else driver.kill)(self.folder.path, self.process)
 
     def disown(self) -> None:
-        """End a job that is not this node's any more. Nothing of it is reported or published."""
+        """Kill a job that is no longer assigned to this node, without reporting or publishing its results."""
         self.orders.disowned = True
         self.orders.interrupt()
         self.kill()
 
     def release(self, reason: str) -> None:
-        """Hand the job back before its program starts; after a failed start report that failure."""
+        """Release the job back to the cluster before its process starts. If an earlier start failed, report that
+        failure.
+        """
         self.orders.release_reason = reason
         self.orders.ordered_at_s = self.context.clock.boot_s()
         self.orders.interrupt()
 
     def restart(self) -> None:
-        """Start the program of a waiting job again."""
+        """Allow a waiting job to restart its process."""
         if not self.orders.cancel_reason:
             self.restarts.permitted.set()
 
     def renew(self, ends_at_s: float) -> None:
-        """Tell the shim the new end of the lease."""
+        """Send the new lease expiry time to the shim."""
         try:
             self.context.driver.renew(self.folder.path, ends_at_s)
         except OSError as error:
-            # The shim ends the program with the old lease, as the cluster will assume.
+            # The shim stops the job when the previous lease expires, as the cluster expects.
             log.warning("event=lease_not_written job=%s error=%s", self.job.job, error)
 
-    # --- the life of a job -----------------------------------------------------------------------
+    # --- Job lifecycle ---
 
     async def run(self) -> None:
-        """See the job through to its answered report, from whatever phase it is in."""
+        """Run the job from its current phase until the cluster has acknowledged its result."""
         while True:
             if self.phase is Phase.WAITING:
                 await wait_for_restart(self)
@@ -250,22 +258,22 @@ class JobRunner:
                 return
 
     def _files_in_use(self) -> list[str]:
-        saved = self.assignment.checkpoint
-        return [item.digest for item in (*self.assignment.inputs, *([saved] if saved else []))]
+        checkpoint = self.assignment.checkpoint
+        return [file.digest for file in (*self.assignment.inputs, *([checkpoint] if checkpoint else []))]
 
     async def _start(self) -> None:
-        """Raises Cancelled and NotStarted."""
-        start = Prepared()
+        """Run the preparation steps and start the job process. Raises Cancelled and NotStarted."""
+        prepared = Prepared()
         try:
             for step in BEFORE:
-                await step(self, start)
+                await step(self, prepared)
                 self.orders.check()
         except OSError as error:
-            raise NotStarted("infrastructure", f"its inputs could not be stored: {error}") from error
-        await start_program(self, start)
+            raise NotStarted("infrastructure", f"cannot store the job's inputs: {error}") from error
+        await start_program(self, prepared)
 
     async def _finish(self) -> End:
-        """Find out how the program ended, and whether it starts again: then the phase is `WAITING`."""
+        """Run the `AFTER` steps and return the outcome. If a restart is scheduled, the phase becomes `WAITING`."""
         self.phase = Phase.ENDED
         self.context.wake()
         end = End()
@@ -276,13 +284,13 @@ class JobRunner:
         return end
 
     def report_starting(self) -> None:
-        """Nothing waits for the answer: one that says that the fence is over disowns the job by itself."""
+        """Report `starting` in the background. If the fencing token turns out to be stale, `report` disowns the job."""
         if self._starting_report is None:
             command = ReportJob(*self.key, Actual.STARTING, self.context.clock.wall_ms())
             self._starting_report = asyncio.ensure_future(self.report(command))
 
     async def _report_not_started(self, reason: Cancelled | NotStarted) -> None:
-        """Hand back a job that never ran; one that ran before has failed."""
+        """Release a job that never ran. If the job ran before or could not be started, report it as failed."""
         self.phase = Phase.ENDED
         if self.restarts.failure is not None and not self.orders.disowned:
             await save_checkpoint(self)
@@ -291,24 +299,24 @@ class JobRunner:
         elif self.restarts.failure is None:
             await self.close(ReleaseJob(*self.key, self.orders.cancel_reason[:MAX_REASON]))
         else:
-            starts = self.restarts.begun
-            log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, starts, reason)
-            text = f"it was not started again ({reason}): {self.restarts.failure.error}"
-            failure = replace(self.restarts.failure, error=after_restarts(starts, text))
+            restart_count = self.restarts.begun
+            log.info("event=job_not_restarted job=%s fence=%d restarts=%d reason=%s", *self.key, restart_count, reason)
+            message = f"the job was not restarted ({reason}): {self.restarts.failure.error}"
+            failure = replace(self.restarts.failure, error=after_restarts(restart_count, message))
             await self.close(failure.command(self.job, self.context.clock.wall_ms()))
 
     async def _wait_for_end(self) -> None:
-        """Report that the program runs, and return when its shim has ended."""
+        """Report the job as running, and wait for its shim to exit."""
         if self.restarts.failure is None and not self.orders.disowned:
             await self.report(ReportJob(*self.key, Actual.RUNNING, self.context.clock.wall_ms()))
         if self.process is not None:
             async with replicating_checkpoints(self):
                 await self.context.driver.wait(self.folder.path, self.process)
 
-    # --- report ----------------------------------------------------------------------------------
+    # --- Reporting ---
 
     async def close(self, command: Command | None) -> None:
-        """Report the end of the job, unless it is another node's, and clean up."""
+        """Report the job's result, unless the job is no longer assigned to this node, and clean up."""
         context = self.context
         self.phase = Phase.ENDED
         if self._starting_report is not None:
@@ -317,10 +325,12 @@ class JobRunner:
         with context.blobs.pinned(outputs):
             result = await self.report(command) if command is not None and not self.orders.disowned else None
             if isinstance(result, Rejected) and isinstance(command, CompleteJob) and result.code not in _SETTLED:
-                # The cluster refuses the result itself. Reported as a failure, it is not repeated for ever.
-                kind = "infrastructure" if result.code == Code.INTERNAL else "no_output"
-                refused = Failure(kind, f"its result was refused: {result.detail}", command.exit_code)
-                await self.close(self._failure_report(refused))
+                # The cluster rejected the result itself. Report a failure, so that the job is not retried indefinitely.
+                error_class = "infrastructure" if result.code == Code.INTERNAL else "no_output"
+                failure = Failure(
+                    error_class, f"the cluster rejected the job's result: {result.detail}", command.exit_code
+                )
+                await self.close(self._failure_report(failure))
                 return
             published = _is_published(command, result)
             if published:
@@ -339,7 +349,7 @@ class JobRunner:
         context.wake()
 
     async def report(self, command: Command) -> Result | None:
-        """Propose the command until it is answered; None when the job is another node's."""
+        """Propose a command, retrying until the cluster responds. Return None if the job is no longer assigned here."""
         pauses = Backoff(0.1, 5.0).pauses()
         while not self.orders.disowned:
             try:
@@ -355,13 +365,13 @@ class JobRunner:
         return None
 
     def _failure_report(self, failure: Failure) -> FailJob:
-        """The command that reports a failure, with the restarts that came before it."""
+        """Build the command that reports a failure, including the number of preceding restarts."""
         failure = replace(failure, error=after_restarts(self.restarts.count, failure.error))
         return failure.command(self.job, self.context.clock.wall_ms())
 
 
 def _is_published(command: Command | None, result: Result | None) -> bool:
-    """Whether the cluster counted the job's result; it does not when the item was ended before."""
+    """Return whether the cluster accepted the job's result. It does not if the work item had already finished."""
     if not isinstance(command, CompleteJob) or not isinstance(result, Done):
         return False
     return isinstance(result.value, dict) and bool(result.value.get("published"))

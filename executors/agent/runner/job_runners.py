@@ -1,4 +1,4 @@
-"""The jobs of this node, each with the runner that sees it through."""
+"""The collection of job runners on this node."""
 
 from __future__ import annotations
 
@@ -25,28 +25,29 @@ log = logging.getLogger(__name__)
 
 
 class JobRunners(dict[tuple[str, int], JobRunner]):
-    """The runners by job and fence: started and ended as the plan of a pass says."""
+    """Job runners by (job ID, fencing token). They are started and stopped as each reconciliation pass plans."""
 
     def __init__(self, context: AgentContext, node: NodeFacts, limits: StartLimits, halt: asyncio.Event) -> None:
         super().__init__()
         self.context = context
         self.node = node
         self.tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
-        #: the jobs that the last view assigned to this peer
+        #: The jobs that were assigned to this node in the last view of the cluster state.
         self.assigned: frozenset[tuple[str, int]] = frozenset()
         self._start_limits = limits
         self._halt = halt
 
     async def adopt(self) -> None:
-        """Go on with the jobs of an earlier process of this node; end and forget those of no use."""
+        """Reattach to the jobs of this node's previous process. Kill and discard jobs that cannot be resumed."""
         context = self.context
         for record in context.state_db.entries():
             runner = None
-            if record.process.boot_id == context.boot_id:  # else the machine was restarted: nothing survived
+            if record.process.boot_id == context.boot_id:  # No process survives a reboot.
                 try:
                     runner = await JobRunner.adopt(context, record)
                 except msgspec.MsgspecError as error:
-                    # Written by another release. Its program must not run on beside the next job of the item.
+                    # Another release wrote this record. Kill the process, so that it cannot run in parallel with the
+                    # work item's next job.
                     log.error("event=not_adopted job=%s error=%s", record.job, error)
                     await context.driver.end(Path(record.folder), record.process)
             if runner is None:
@@ -64,20 +65,20 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
         runner = self.get(key)
         if action.kind is ActionKind.START and assignment is not None:
             self._start_limits.started()
-            fresh = self[key] = JobRunner(self.context, assignment)
-            self._start(fresh, fresh.run())
+            new_runner = self[key] = JobRunner(self.context, assignment)
+            self._start(new_runner, new_runner.run())
         elif action.kind is ActionKind.RESTART and runner is not None:
             self._start_limits.started()
             runner.restart()
         elif action.kind in (ActionKind.RELEASE, ActionKind.GIVE_UP) and runner is not None:
             runner.release(action.reason)
         elif action.kind in (ActionKind.RELEASE, ActionKind.LOST) and assignment is not None:
-            fresh = self[key] = JobRunner(self.context, assignment)
+            new_runner = self[key] = JobRunner(self.context, assignment)
             command: Command = ReleaseJob(*key, action.reason)
             if action.kind is ActionKind.LOST:
                 error_class = "lost" if assignment.job.desired is Desired.RUN else "stopped"
                 command = Failure(error_class, action.reason).command(assignment.job, self.context.clock.wall_ms())
-            self._start(fresh, fresh.close(command))
+            self._start(new_runner, new_runner.close(command))
         elif runner is None:
             return
         elif action.kind is ActionKind.STOP:
@@ -93,7 +94,7 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
         task.add_done_callback(partial(self._job_ended, runner))
 
     def _job_ended(self, runner: JobRunner, task: asyncio.Task[None]) -> None:
-        """An unexpected error of one runner is logged and reported as the end of its job; other jobs go on."""
+        """Handle a finished runner task. Log an unexpected exception and report it as the failure of that job only."""
         self.tasks.pop(runner.key, None)
         self.context.wake()
         if task.cancelled() or task.exception() is None or self._halt.is_set():
@@ -102,11 +103,11 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
         runner.kill()
         if not runner.fault_reported:
             runner.fault_reported = True
-            fault = Failure("infrastructure", f"the node's agent failed on it: {task.exception()!r}")
+            fault = Failure("infrastructure", f"internal error in the node's agent: {task.exception()!r}")
             self._start(runner, runner.close(fault.command(runner.job, self.context.clock.wall_ms())))
 
     def forget_settled(self, assigned: Collection[tuple[str, int]]) -> None:
-        """Drop jobs whose end the committed state shows."""
+        """Remove the runners of jobs that the cluster state shows as finished."""
         for key, runner in list(self.items()):
             if runner.phase is Phase.REPORTED and key not in assigned and key not in self.tasks:
                 del self[key]
@@ -116,24 +117,28 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
                 self.freed(runner.job.gpus)
 
     def freed(self, gpus: Collection[str]) -> None:
-        """A job on these GPUs has ended; those that another live job shares stay in use."""
+        """Record that a job on these GPUs has finished. GPUs that another running job shares remain in use."""
         shared = {uuid for other in self.values() if other.is_alive for uuid in other.job.gpus}
         self.node.ended(set(gpus) - shared)
 
     def held_gpus(self) -> dict[str, list[str]]:
-        """The GPUs that jobs have, with these jobs."""
-        held: dict[str, list[str]] = {}
+        """Return the IDs of the jobs on each GPU that is in use."""
+        jobs_by_gpu: dict[str, list[str]] = {}
         for runner in self.values():
             for uuid in runner.job.gpus:
-                held.setdefault(uuid, []).append(runner.job.job)
-        return held
+                jobs_by_gpu.setdefault(uuid, []).append(runner.job.job)
+        return jobs_by_gpu
 
     def renewable(self) -> list[JobRunner]:
-        """Running jobs that the last view still assigned to this peer."""
-        return [a for k, a in self.items() if a.is_alive and not a.orders.disowned and k in self.assigned]
+        """Return the running jobs that were still assigned to this node in the last view of the cluster state."""
+        return [
+            runner
+            for key, runner in self.items()
+            if runner.is_alive and not runner.orders.disowned and key in self.assigned
+        ]
 
     def versions(self) -> set[str]:
-        """The versions of projects whose jobs are not over."""
+        """Return the code versions that unfinished jobs use."""
         open_jobs = (runner for runner in self.values() if runner.phase is not Phase.REPORTED)
         return {runner.job.version for runner in open_jobs if runner.job.version}
 
@@ -144,7 +149,7 @@ class JobRunners(dict[tuple[str, int], JobRunner]):
             elif runner.phase is Phase.RUNNING:
                 runner.stop("asked")
             if self.context.notice and (left_s := self.context.options.notice.left_s) is not None:
-                # The other half of the time is for sending its checkpoint to another node.
+                # Reserve half of the remaining time for sending the checkpoint to another node.
                 runner.orders.stop_by_s = min(
                     runner.orders.stop_by_s, self.context.clock.boot_s() + left_s / 2 - OVERDUE_S
                 )

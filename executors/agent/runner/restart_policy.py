@@ -1,17 +1,19 @@
-"""Whether a failed program starts again on its node, or is reported so that the cluster decides. Pure.
+"""Pure functions that decide whether to restart a failed job process on its node or report the failure.
 
-    it failed                               answer
-    and its template has no policy          reported
-    told to stop, or its lease was over     reported: it did not fail by itself
-    and some of its processes remain        reported: two programs of one job never run side by side
-    oom, preempted, timeout, no_output ...  reported: it would end like that again, or the machine is wanted back
-    of a class the policy does not name     reported
-    as often as the policy allows           reported
-    and its lease is over                   reported: another node may have the job by now
-    with too little of its time left        reported
-    else                                    started again, after a wait that doubles, with jitter
+The failure is reported to the cluster if any of these conditions holds:
 
-The wait gives a passing fault time to pass. A verdict ("below threshold") is a result and never comes here.
+- The template has no restart policy.
+- The process was stopped on request or because its lease expired.
+- Some of the job's processes remain. Two runs of one job must never overlap.
+- The error class is in `NEVER` (oom, preempted, timeout, no_output, ...), because the failure would recur or the
+  machine is being reclaimed.
+- The policy does not list the error class.
+- The policy's maximum number of restarts has been reached.
+- The lease has expired, so another node may already be running the job.
+- The job would time out before the restart.
+
+Otherwise the process is restarted after an exponential backoff with jitter, which gives a transient fault time to
+clear. A negative verdict such as "below threshold" is a result, not a failure, and never reaches this module.
 """
 
 from __future__ import annotations
@@ -22,73 +24,75 @@ from executors.backoff import Backoff
 from executors.process.shim_client import ExitRecord
 from statemachine.settings.templates import Restart
 
-#: failures that are never followed by a restart, whatever the template says, and why
+#: Error classes that are never restarted, regardless of the template, with the reason for each.
 NEVER = {
-    "oom": "memory would run out again where it did",
-    "preempted": "the machine is needed for something else",
-    "timeout": "its time is over",
-    "no_output": "it ended well and would make nothing again",
-    "lost": "no process of it is left",
-    "stopped": "it was told to stop",
+    "oom": "the job would run out of memory again on this node",
+    "preempted": "the machine is being reclaimed",
+    "timeout": "the job has reached its timeout",
+    "no_output": "the job exited successfully and would again produce no output",
+    "lost": "none of the job's processes remain",
+    "stopped": "the job was stopped on request",
 }
 
 
 class NoRestart(Exception):  # noqa: N818
-    """Why a failed program is reported and not started again."""
+    """A failed job process must not be restarted. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class FailedProgram:
-    """Times are boot-time seconds."""
+    """The circumstances of a failed job process. Times are in seconds since boot."""
 
     error_class: str
-    #: restarts so far, under this job
+    #: Number of times that this job has been restarted so far.
     restarts: int
-    #: neither the cluster nor the end of a lease ended it
+    #: Whether the process exited without being stopped by the cluster or by an expired lease.
     by_itself: bool
-    #: no process of it remains
+    #: Whether all of the job's processes have exited.
     gone: bool
-    #: when the shim of a running program would have to end it
+    #: Time at which the shim would have to stop a running process because the lease expires.
     lease_ends_s: float
-    #: when the job's time is over; 0 is never
+    #: Time at which the job times out, or 0 if it has no timeout.
     limit_s: float = 0.0
 
 
 def restart_delay_s(policy: Restart, failed: FailedProgram, now_s: float, draw: float) -> float:
-    """Seconds until a failed program starts again. `draw` is a random number from 0 to 1. Raises NoRestart."""
+    """Return the seconds to wait before restarting a failed process. `draw` is random in [0, 1]. Raises NoRestart."""
     if not policy.attempts:
-        raise NoRestart("its template asks for no restart")
+        raise NoRestart("the template does not enable restarts")
     if not failed.by_itself:
-        raise NoRestart("it was told to end")
+        raise NoRestart("the job was stopped on request")
     if not failed.gone:
-        raise NoRestart("some of its processes did not disappear after SIGKILL")
+        raise NoRestart("some of the job's processes survived SIGKILL")
     if failed.error_class in NEVER:
         raise NoRestart(f"{failed.error_class}: {NEVER[failed.error_class]}")
     if failed.error_class not in policy.on:
-        raise NoRestart(f"its template asks for no restart after {failed.error_class}")
+        raise NoRestart(f"the template does not enable restarts for error class {failed.error_class}")
     if failed.restarts >= policy.attempts:
-        raise NoRestart(f"it was started again {failed.restarts} times, as often as its template allows")
+        raise NoRestart(f"the template's restart limit was reached (restarts: {failed.restarts})")
     if now_s >= failed.lease_ends_s:
-        raise NoRestart("its lease is over")
+        raise NoRestart("the job's lease has expired")
     delay_s = backoff_s(policy, failed.restarts, draw)
     if failed.limit_s and now_s + delay_s >= failed.limit_s:
-        raise NoRestart("its time would be over before it could start again")
+        raise NoRestart("the job would time out before the restart")
     return delay_s
 
 
 def backoff_s(policy: Restart, restarts: int, draw: float) -> float:
-    """The wait before the next start: doubled with each restart up to the cap, then longer by the jitter."""
+    """Return the restart delay, which doubles with each restart up to the maximum and is then extended by jitter."""
     wait_s = Backoff(policy.delay_ms / 1000, policy.cap_ms / 1000).pause_s(restarts + 1)
     return wait_s * (1 + policy.jitter_percent / 100 * draw)
 
 
 def ended_by_itself(ended: ExitRecord | None, stop_cause: str) -> bool:
-    """Whether a program exited, or could not be started, without an order. A killed shim leaves no record."""
+    """Return whether a process exited or failed to start without a stop request. `ended` is None if the shim was
+    killed.
+    """
     return not stop_cause and (ended is None or ended.cause in ("exited", "spawn"))
 
 
 def after_restarts(restarts: int, error: str) -> str:
-    """An error with the number of restarts that came before it."""
+    """Prefix an error message with the number of restarts that preceded the error, if any."""
     if not restarts:
         return error
-    return f"after {restarts} restart{'s' if restarts > 1 else ''} on its node: {error}"
+    return f"after {restarts} restart{'s' if restarts > 1 else ''} on the same node: {error}"

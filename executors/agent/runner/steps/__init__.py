@@ -1,1 +1,1 @@
-"""What happens to a job before and after its program: a concern a file. `agent.runner.job_runner` has the order."""
+"""The steps that run before and after a job's process. `agent.runner.job_runner` defines their order."""

@@ -1,7 +1,7 @@
-"""Replicates the checkpoint of a running job every `timing.checkpoint_ms`: snapshot, register, upload.
+"""Snapshots, registers and uploads the checkpoint of a running job every `timing.checkpoint_ms`.
 
-The registration carries the job's fencing token and precedes the upload, so a job that the cluster has given up sends
-nothing. The next snapshot waits for the upload, so a slow network delays checkpoints but does not starve them.
+The registration carries the job's fencing token and precedes the upload, so a job that the cluster has abandoned
+uploads nothing. The next snapshot waits for the upload, so a slow network delays checkpoints but does not starve them.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from statemachine.work import checkpoints
 
 log = logging.getLogger(__name__)
 
-#: pause after a failed attempt; doubles up to the interval. It is no whole second, which would keep meeting the saves
-#: of a program that saves once a second.
+#: Initial retry delay, which doubles up to the checkpoint interval. It is not a whole second, because retries would
+#: then keep colliding with a job that saves once per second.
 RETRY_S = 0.7
-#: failed attempts in a row before a problem is reported, provided that they also span an interval
+#: Number of consecutive failures before a problem is reported. The failures must also span one checkpoint interval.
 REPORT_AFTER = 3
 
 
 @contextlib.asynccontextmanager
 async def replicating_checkpoints(runner: JobContext) -> AsyncIterator[None]:
-    """Replicate the job's checkpoints until the block ends."""
+    """Replicate the job's checkpoints for the duration of the `async with` block."""
     task = asyncio.create_task(CheckpointReplicator(runner).run(), name=f"checkpoints of {runner.job.job}")
     task.add_done_callback(partial(_log_fault, runner.job.job))
     try:
@@ -49,23 +49,24 @@ def _log_fault(job: str, task: asyncio.Task[None]) -> None:
 
 
 class CheckpointReplicator:
-    """The checkpoints of one start of a program. Belongs to the agent's event loop."""
+    """Replicates the checkpoints of one run of a job process. Use it only from the agent's event loop."""
 
     def __init__(self, runner: JobContext) -> None:
         self._runner = runner
         self._context = runner.context
-        #: of the last registered snapshot. After a restart of the agent the same files give the same digest again.
+        #: Fingerprint and digest of the last registered snapshot. After an agent restart, unchanged files produce the
+        #: same digest.
         self._fingerprint = self._digest = ""
 
     @property
     def _interval_s(self) -> float:
-        """0 while replication is off."""
+        """The checkpoint interval in seconds, or 0 if replication is disabled."""
         enabled = self._context.feature_level >= checkpoints.REPLICATION_LEVEL
         return self._context.timing.checkpoint_ms / 1000 if enabled else 0.0
 
     async def run(self) -> None:
         """Replicate until cancelled, or until the job belongs to another node."""
-        # Counted from the start of the program, so that restarts of the agent do not postpone a checkpoint.
+        # Measure from the start of the job process, so that agent restarts do not postpone a checkpoint.
         attempted_s = failing_since_s = self._runner.started_at_s
         failures, reported = 0, False
         while not self._runner.orders.disowned:
@@ -84,7 +85,7 @@ class CheckpointReplicator:
                 failures, reported = 0, False
 
     async def _wait(self, since_s: float, limit_s: float) -> None:
-        """Wait for the interval, at most for `limit_s`, and follow changes of the setting meanwhile."""
+        """Wait for the checkpoint interval or `limit_s`, whichever is shorter, applying any change to the interval."""
         poll_s = self._context.options.upkeep_every_s
         while True:
             interval_s = self._interval_s
@@ -109,12 +110,13 @@ class CheckpointReplicator:
         if not await register(runner, digest, size_bytes):
             return
         self._fingerprint, self._digest = snapshot.fingerprint, digest
-        # Only the directory that the program writes to continues from the snapshot, not a gateway's copy of it.
+        # Record the snapshot as the directory's base only if the job writes to it directly, and not for a gateway's
+        # copy.
         if await context.on_disk((runner.folder.path / "checkpoint").is_dir):
             await context.on_disk(runner.checkpoint.saved, digest)
 
     async def _upload(self) -> None:
-        """Send the last checkpoint to another node, unless one has it. Raises UploadFailed and ReplicaError."""
+        """Upload the last checkpoint to another node, unless it is replicated. Raises UploadFailed and ReplicaError."""
         context, digest = self._context, self._digest
         if not digest or self._runner.orders.disowned:
             return
@@ -123,7 +125,7 @@ class CheckpointReplicator:
         with context.blobs.pinned([digest]):
             path = await context.on_disk(context.blobs.path, digest)
             if path is None:
-                return  # evicted, which the cluster allows only when another node has it
+                return  # The file was evicted, which the cluster allows only if another node has a copy.
             size_bytes = (await context.on_disk(path.stat)).st_size
             for target in targets:
                 copy = Copy(digest, size_bytes, checkpoints.KIND, target.peer, target.address, sources=())

@@ -1,4 +1,4 @@
-"""Restores the checkpoint of an item before a job starts, and saves it when the job ends without a result."""
+"""Restores a work item's checkpoint before a job starts, and saves it if the job finishes without a result."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from statemachine.work.checkpoints import REPLICATION_LEVEL
 
 log = logging.getLogger(__name__)
 
-#: characters of a problem that are reported to the cluster
+#: Maximum length of a problem description that is reported to the cluster.
 MAX_PROBLEM = 512
 
 
 async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
-    """Restore the newest checkpoint that can be fetched and unpacked. Without one, keep the local directory."""
+    """Restore the newest checkpoint that can be fetched and unpacked. If there is none, keep the local directory."""
     newest, restored, errors = runner.assignment.checkpoint, None, []
-    # What a failed program left in the checkpoint directory is newer than the copy it began with.
+    # On a restart, keep the directory: the failed process left newer files there than the checkpoint it started from.
     if newest is not None and runner.restarts.failure is None:
         for candidate in await _candidates(runner, newest):
             try:
@@ -42,7 +42,7 @@ async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
             else:
                 restored = candidate
                 break
-    # An SSH host receives the checkpoint that the assignment names.
+    # Update the assignment, because it determines which checkpoint an SSH host receives.
     runner.assignment = msgspec.structs.replace(runner.assignment, checkpoint=restored)
     if errors:
         outcome = f"resumes from the older checkpoint {restored.digest[:12]}" if restored else "starts without it"
@@ -51,7 +51,7 @@ async def restore_checkpoint(runner: JobContext, start: Prepared) -> None:
 
 
 async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[ResolvedInput]:
-    """List the item's checkpoints with their holders, newest first."""
+    """List the work item's checkpoints, newest first, with the nodes that store them."""
     with contextlib.suppress(ReplicaError):
         return await runner.context.read(partial(_resolve_kept, work_id=runner.job.work)) or [newest]
     return [newest]
@@ -59,11 +59,15 @@ async def _candidates(runner: JobContext, newest: ResolvedInput) -> list[Resolve
 
 def _resolve_kept(state: State, work_id: str) -> list[ResolvedInput]:
     work = state.work.get(work_id)
-    return [queries.resolve(state, row.name, row.digest) for row in checkpoints.kept(state, work)] if work else []
+    return (
+        [queries.resolve(state, checkpoint.name, checkpoint.digest) for checkpoint in checkpoints.kept(state, work)]
+        if work
+        else []
+    )
 
 
 async def _restore(runner: JobContext, saved: ResolvedInput) -> None:
-    """Make the checkpoint directory continue from a checkpoint. Raises FetchFailed, BadCheckpoint and OSError."""
+    """Unpack a checkpoint, unless the directory is based on it. Raises FetchFailed, BadCheckpoint and OSError."""
     if not await runner.context.on_disk(runner.checkpoint.goes_on_from, saved.digest):
         runner.report_starting()
         packed = await runner.orders.interruptible(fetch(runner, saved))
@@ -76,13 +80,13 @@ async def save_after_failure(runner: JobContext, end: End) -> None:
 
 
 async def save_checkpoint(runner: JobContext) -> None:
-    """Store and register what the program left in its checkpoint directory, for the next job of the item."""
+    """Store and register the contents of the checkpoint directory, so that the work item's next job can resume."""
     context, checkpoint = runner.context, runner.checkpoint
     try:
         fetched = await runner.orders.interruptible(context.driver.checkpoint(runner.folder))
         if fetched is not None:
             await context.on_disk(checkpoint.unpack, fetched, "")
-            await context.on_disk(fetched.unlink)  # it would use up the space for logs
+            await context.on_disk(fetched.unlink)  # The archive would count against the space for logs.
         await _refuse_truncated(runner)
         packed = await context.on_disk(checkpoint.pack, links=context.feature_level >= REPLICATION_LEVEL)
     except Cancelled:
@@ -96,7 +100,7 @@ async def save_checkpoint(runner: JobContext) -> None:
 
 
 async def _refuse_truncated(runner: JobContext) -> None:
-    """Raise BadCheckpoint if the program was killed while saving and the item has an earlier checkpoint."""
+    """Raise BadCheckpoint if the process was killed while saving and the work item has an earlier checkpoint."""
     truncated = await runner.context.on_disk(truncated_file, runner.checkpoint.path)
     if truncated is None:
         return
@@ -106,8 +110,8 @@ async def _refuse_truncated(runner: JobContext) -> None:
 
 
 async def register(runner: JobContext, digest: str, size_bytes: int) -> bool:
-    """Register a packed checkpoint under the job's fencing token; false when the cluster refuses it."""
-    with runner.context.blobs.pinned([digest]):  # the cluster may not answer for long
+    """Register a checkpoint archive under the job's fencing token. Return False if the cluster rejects it."""
+    with runner.context.blobs.pinned([digest]):  # The cluster may take a long time to respond.
         accepted = isinstance(await runner.report(SaveCheckpoint(*runner.key, digest, size_bytes)), Done)
     if accepted:
         runner.context.made([digest])
@@ -121,8 +125,8 @@ async def report_not_saved(runner: JobContext, error: str) -> None:
 
 
 async def report_problem(runner: JobContext, text: str, *, lost: bool) -> None:
-    """Make a problem visible as an event, if the cluster's feature level has the command."""
+    """Report a checkpoint problem as a cluster event, if the feature level supports it."""
     if runner.context.feature_level >= REPLICATION_LEVEL:
-        # File names need not be UTF-8.
+        # The text may contain file names that are not valid UTF-8.
         printable = text.encode("utf-8", "replace").decode()[:MAX_PROBLEM]
         await runner.report(ReportCheckpointProblem(*runner.key, lost, printable))

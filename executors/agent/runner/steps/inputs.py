@@ -1,4 +1,4 @@
-"""The input files of a job, from this node's store or from other nodes."""
+"""Gets a job's input files from this node's store or from other nodes."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def fetch_inputs(runner: JobContext, start: Prepared) -> None:
 
 
 async def fetch(runner: JobContext, item: ResolvedInput) -> Path:
-    """The path of a file that the job needs. Raises FetchFailed and OSError."""
+    """Fetch a file that the job needs and return its local path. Raises FetchFailed and OSError."""
 
     async def holders() -> ResolvedInput:
         with contextlib.suppress(ReplicaError):

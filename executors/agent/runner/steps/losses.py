@@ -1,4 +1,4 @@
-"""The losses of a program that trains, while it runs and when it has ended."""
+"""Records the loss values of a training job, while it runs and after it exits."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ log = logging.getLogger(__name__)
 
 
 async def keep_losses(runner: JobContext, end: End | None = None) -> None:
-    """Keep what a training has reported since the last look; nothing depends on it."""
+    """Record the loss values that a training job has reported since the last call. A failure is only logged."""
     context, losses = runner.context, runner.losses
     if losses is None:
         return

@@ -1,4 +1,4 @@
-"""What the agent has ordered of one job, and how an order interrupts a step."""
+"""The agent's requests to stop or release a job, and the mechanism by which they interrupt a step."""
 
 from __future__ import annotations
 
@@ -10,44 +10,44 @@ T = TypeVar("T")
 
 
 class Cancelled(Exception):  # noqa: N818
-    """The job was taken away or handed back while it was prepared."""
+    """The job was reassigned or released while it was being prepared."""
 
 
 class Orders:
-    """The orders for one job. Belongs to the agent's loop."""
+    """The stop, release and disown requests for one job. Use it only from the agent's event loop."""
 
     def __init__(self) -> None:
-        #: why its program was told to end, and by when it has to
+        #: The reason why the job process was asked to stop, and the deadline for stopping.
         self.stop_cause = ""
         self.stop_by_s = 0.0
-        #: another node has the job now: nothing is reported or published any more
+        #: Whether the job is no longer assigned to this node. If so, nothing more is reported or published.
         self.disowned = False
-        #: why it is handed back before its program starts
+        #: The reason why the job is being released back to the cluster before its process starts.
         self.release_reason = ""
-        #: when it was last told to end
+        #: Time of the last request to terminate the job.
         self.ordered_at_s = 0.0
         self._step: asyncio.Future[Any] | None = None
 
     @property
     def cancel_reason(self) -> str:
-        """Why the program should not start after all; empty when it should."""
-        return self.release_reason or ("it is not ours any more" if self.disowned else "")
+        """The reason why the job process must not start, or empty if it may start."""
+        return self.release_reason or ("the job is no longer assigned to this node" if self.disowned else "")
 
     def check(self) -> None:
-        """Raises Cancelled when the program should not start after all."""
+        """Raise Cancelled if the job process must not start."""
         if self.cancel_reason:
             raise Cancelled(self.cancel_reason)
 
     async def interruptible(self, step: Awaitable[T]) -> T:
-        """Wait for something that `interrupt` may end. Raises Cancelled when it does."""
+        """Await `step`, and raise Cancelled if `interrupt` cancels it."""
         task: asyncio.Future[T] = asyncio.ensure_future(step)
         self._step = task
         try:
             return await task
         except asyncio.CancelledError:
-            runner = asyncio.current_task()
-            if not self.cancel_reason or (runner is not None and runner.cancelling()):
-                raise  # the agent itself is being stopped
+            current_task = asyncio.current_task()
+            if not self.cancel_reason or (current_task is not None and current_task.cancelling()):
+                raise  # The agent itself is being stopped.
             raise Cancelled(self.cancel_reason) from None
         finally:
             self._step = None

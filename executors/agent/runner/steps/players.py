@@ -1,4 +1,4 @@
-"""The programs of two versions of a project, for an evaluation in which these play."""
+"""Prepares the engines for an evaluation job in which two code versions of a project play each other."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ async def prepare_players(runner: JobContext, start: Prepared) -> None:
     if spec.template != version_players.TEMPLATE or start.template is None:
         return
     if context.projects is None:
-        hand_back(runner, spec.template, "projects do not travel to hosts without a node", lasting=True)
+        hand_back(runner, spec.template, "project code cannot be deployed to SSH hosts", lasting=True)
     runner.report_starting()
     sides = []
     for name in "ab":
         player = spec.params.get(f"participant_{name}", "")
 
         def program(state: State, player: str = player) -> StageProgram:
-            found = find(state, "play", "model", model_of(player), BUILT_IN)
-            return with_version(state, found, version_players.version_of(player))
+            stage_program = find(state, "play", "model", model_of(player), BUILT_IN)
+            return with_version(state, stage_program, version_players.version_of(player))
 
         try:
-            found = await context.read(program)
-            template, _ = await runner.orders.interruptible(bring(context, found, model_of(player)))
+            stage_program = await context.read(program)
+            template, _ = await runner.orders.interruptible(bring(context, stage_program, model_of(player)))
         except (NotFetched, ReplicaError) as error:
-            raise NotStarted("infrastructure", f"the program of player {name} is not here: {error}") from error
+            raise NotStarted("infrastructure", f"cannot fetch the engine of player {name}: {error}") from error
         except NoProgram as error:
             raise NotStarted("user", f"player {name} cannot play: {error}") from error
-        sides.append(Side(template, found.config, found.params))
+        sides.append(Side(template, stage_program.config, stage_program.params))
     start.template = replace(
         start.template, defaults={**start.template.defaults, "sides": msgspec.json.encode(sides).decode()}
     )

@@ -1,4 +1,4 @@
-"""The program of a job: its template, its directory, its start."""
+"""Steps that check a job's template, create its directory and start its process."""
 
 from __future__ import annotations
 
@@ -36,31 +36,31 @@ async def require_template(runner: JobContext, start: Prepared) -> None:
 
 
 async def make_folder(runner: JobContext, start: Prepared) -> None:
-    """Make the job directory with what the program reads, and the order for its shim."""
-    context, driver, saved = runner.context, runner.context.driver, runner.assignment.checkpoint
+    """Create the job directory with the job's input files, and build the instructions for its shim."""
+    context, driver, checkpoint = runner.context, runner.context.driver, runner.assignment.checkpoint
     template = start.template
-    assert template is not None  # `require_template`
+    assert template is not None  # Checked by `require_template`.
     try:
         start.order = await on_thread(context.starts, _write_order, runner, template, start)
-        packed = context.blobs.path(saved.digest) if saved else None
-        await runner.orders.interruptible(driver.populate(runner.folder, start.files, template, packed))
+        checkpoint_archive = context.blobs.path(checkpoint.digest) if checkpoint else None
+        await runner.orders.interruptible(driver.populate(runner.folder, start.files, template, checkpoint_archive))
     except NotInstalled as error:
         _lacks(runner, error)
     except (templates.TemplateError, BadInputName, ValueError) as error:
         raise NotStarted("user", str(error)) from error
     except OSError as error:
-        raise NotStarted("infrastructure", f"its folder could not be made: {error}") from error
+        raise NotStarted("infrastructure", f"cannot create the job directory: {error}") from error
 
 
 def _lacks(runner: JobContext, error: NotInstalled) -> NoReturn:
-    """The machine lacks what the template names. Raises Cancelled and NotStarted."""
+    """Release or fail a job whose template needs a path that this machine lacks. Raises Cancelled or NotStarted."""
     if runner.context.feature_level < TOLD_LEVEL:
         raise NotStarted("user", str(error)) from error
     hand_back(runner, runner.assignment.work.spec.template, str(error), error.paths)
 
 
 def _write_order(runner: JobContext, template: Template, start: Prepared) -> ShimOrder:
-    """Write what the program reads about its item, and fill in its template; blocks."""
+    """Write the files that describe the work item to the job process, and render the template. Blocking."""
     context, assignment = runner.context, runner.assignment
     program = context.driver.program_context(runner.folder)
     paths = runner.folder.prepare(assignment, start.files, template, program)
@@ -75,45 +75,47 @@ def _write_order(runner: JobContext, template: Template, start: Prepared) -> Shi
 
 
 async def start_program(runner: JobContext, start: Prepared) -> None:
-    """Start the shim with the program, on record before and after. Raises NotStarted."""
+    """Start the job process under a shim, recording the start in the state database before and after. Raises
+    NotStarted.
+    """
     context, driver, path = runner.context, runner.context.driver, runner.folder.path
-    assert start.order is not None  # `make_folder`
-    begun_s = context.clock.boot_s()
+    assert start.order is not None  # Set by `make_folder`.
+    start_s = context.clock.boot_s()
     lease_ends_s = context.heard_s + runner.job.lease_ms / 1000
     assignment = _encode_assignment(runner.assignment)
-    intended = (*runner.key, assignment, str(path), context.boot_id, begun_s)
+    start_record = (*runner.key, assignment, str(path), context.boot_id, start_s)
     try:
-        await on_thread(context.starts, context.state_db.intend, *intended)
+        await on_thread(context.starts, context.state_db.intend, *start_record)
     except StateDbError as error:
-        raise NotStarted("infrastructure", f"its start could not be recorded: {error}") from error
+        raise NotStarted("infrastructure", f"cannot record the job's start: {error}") from error
     try:
-        file = context.options.program_env_file
-        secrets = await on_thread(context.starts, secrets_file.read, file) if file is not None else {}
+        env_file = context.options.program_env_file
+        secrets = await on_thread(context.starts, secrets_file.read, env_file) if env_file is not None else {}
         process = await driver.start(path, start.order, lease_ends_s, secrets)
     except BadText as error:
-        runner.release(str(error))  # the node tells it, and takes no work until then
+        runner.release(str(error))  # The node reports this error and accepts no jobs until it is fixed.
         raise Cancelled(runner.orders.cancel_reason) from error
     except NotInstalled as error:
         _lacks(runner, error)
     except OSError as error:
-        raise NotStarted("infrastructure", f"its shim could not be started: {error}") from error
+        raise NotStarted("infrastructure", f"cannot start the job's shim process: {error}") from error
     try:
         await on_thread(context.starts, context.state_db.handle, *runner.key, process)
     except StateDbError as error:
-        # The item goes back to the queue, so no program of it may run on unrecorded.
+        # The work item will be requeued, so its unrecorded process must not keep running.
         await driver.end(path, process)
-        text = f"its start could not be recorded, so it was ended: {error}"
-        raise NotStarted("infrastructure", text) from error
+        message = f"the job was killed because its start could not be recorded: {error}"
+        raise NotStarted("infrastructure", message) from error
     runner.process, runner.phase = process, Phase.RUNNING
     if runner.restarts.failure is None:
-        runner.started_at_s = begun_s
+        runner.started_at_s = start_s
         context.started += 1
         log.debug("event=job_started job=%s fence=%d pid=%d", *runner.key, process.pid)
     else:
         context.restarted += 1
-        count = runner.restarts.count
-        log.info("event=job_restarted job=%s fence=%d restart=%d pid=%d", *runner.key, count, process.pid)
-    # Orders that came while the shim was being started:
+        restart_count = runner.restarts.count
+        log.info("event=job_restarted job=%s fence=%d restart=%d pid=%d", *runner.key, restart_count, process.pid)
+    # Apply any request that arrived while the shim was starting.
     if runner.orders.disowned:
         runner.kill()
     elif runner.orders.release_reason:
@@ -121,6 +123,9 @@ async def start_program(runner: JobContext, start: Prepared) -> None:
 
 
 def _encode_assignment(assignment: Assignment) -> bytes:
-    """So that a node that goes back to an earlier release, which refuses unknown fields, takes its jobs over."""
+    """Encode an assignment without newer default fields, so that a node can reattach to its jobs after a downgrade.
+
+    Earlier releases reject unknown fields.
+    """
     template = assignment.template and without_later_defaults(assignment.template)
     return _encode(replace(assignment, template=template))

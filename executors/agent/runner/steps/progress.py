@@ -1,4 +1,4 @@
-"""What heartbeats tell of a program that runs."""
+"""Tracks the progress of a running job for inclusion in heartbeats."""
 
 from __future__ import annotations
 
@@ -9,21 +9,21 @@ from statemachine.settings.templates import Template
 
 
 class ProgressReports:
-    """The totals of one start of a program: each counts from nothing."""
+    """The progress totals of one run of a job process. The totals start from zero after each restart."""
 
     def __init__(self, folder: JobDir, template: Template | None) -> None:
         self._folder = folder
         self._reader = ProgressReader.of(folder.path, template)
         self.totals: Progress | None = None
-        #: when they were last sent; 0 when they have to be sent again
+        #: Time at which the totals were last sent, or 0 if they must be sent again.
         self.sent_s = 0.0
 
     def is_due(self, now_s: float, every_s: float) -> bool:
-        """Whether there are totals to send, which then count as sent; reads files."""
+        """Read the progress files and return whether there are totals to send. If so, mark the totals as sent."""
         if now_s - self.sent_s < every_s:
             return False
-        fresh = self._folder.progress(self._reader)
-        if fresh is None and (self.sent_s or self.totals is None):
+        new_totals = self._folder.progress(self._reader)
+        if new_totals is None and (self.sent_s or self.totals is None):
             return False
-        self.totals, self.sent_s = fresh or self.totals, now_s
+        self.totals, self.sent_s = new_totals or self.totals, now_s
         return True

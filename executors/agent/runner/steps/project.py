@@ -1,4 +1,4 @@
-"""The files of a job's project: fetched, unpacked and built on this node, unless they are there already."""
+"""Fetches, unpacks and builds a job's project on this node, unless the build already exists."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ async def prepare_project(runner: JobContext, start: Prepared) -> None:
         return
     name = template.project
     if version is None or packed is None:
-        text = f"project/{name} had no version when the job was granted; `ringrift-node workload update` adds one"
+        text = f"project/{name} had no version when the job was assigned; add one with `ringrift-node workload update`"
         raise NotStarted("user", text)
     projects = runner.context.projects
     if projects is None:
-        text = f"the project {name} does not travel to hosts without a node; install a node there"
+        text = f"project {name} cannot be deployed to an SSH host; install a node on the host"
         hand_back(runner, version.digest, text, lasting=True)
     runner.report_starting()
     try:
         tree = await runner.orders.interruptible(projects.tree(version, partial(fetch, runner, packed)))
     except (FetchFailed, BuildFailed, BadTree, OSError) as error:
-        advice = "mend it and run `ringrift-node workload update`, or go back with `workload use previous`"
+        advice = "fix the project and run `ringrift-node workload update`, or roll back with `workload use previous`"
         if isinstance(error, FetchFailed):
-            advice = "start a node that holds it, or upload it again with `ringrift-node workload update`"
+            advice = "start a node that has a copy, or upload it again with `ringrift-node workload update`"
             runner.context.programs.not_fetched(packed)
-        text = f"version {version.digest[:12]} of the project {name} is not ready there ({advice}): {error}"
+        text = f"cannot prepare version {version.digest[:12]} of project {name} on the node ({advice}): {error}"
         hand_back(runner, version.digest, text)
     start.template = in_tree(template, version, tree)

@@ -1,9 +1,11 @@
-"""Starting a failed program again on the same node.
+"""Restarts a failed job process on the same node.
 
-failed -> restart_policy -> the cluster knows -> the state database knows -> wait -> still this node's -> start
+After a failure, the runner consults `restart_policy`, reports the restart to the cluster and records it in the state
+database. It then waits, confirms that the job is still assigned to this node, and starts the process.
 
-All starts of a program belong to one job, one fence and one lease. A node process that dies in between goes on from the
-state database; a restart that only the cluster knows is announced again under the same number.
+All runs of the process share one job, one fencing token and one lease. If the node process dies between runs, the next
+node process resumes from the state database. A restart that was reported to the cluster but not recorded locally is
+reported again with the same number.
 """
 
 from __future__ import annotations
@@ -27,31 +29,31 @@ from statemachine.schema.jobs import Actual, Desired
 
 log = logging.getLogger(__name__)
 
-#: characters of a failure that the cluster is told when the program starts again
+#: Maximum length of the error message that is reported to the cluster with a restart.
 MAX_RESTART_ERROR_CHARS = 1000
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 async def restart(runner: JobContext, end: End) -> None:
-    """Have the failed program start again on this node, if its template and the cluster agree."""
+    """Schedule a restart of the failed process on this node, if the template and the cluster allow it."""
     template = runner.assignment.template
     policy = template.restart if template else None
     if end.failure is None or not end.collected or policy is None:
         return
     context, path, failure, restarts = runner.context, runner.folder.path, end.failure, runner.restarts
-    ended = await context.on_disk(shim_client.exit_record, path)
+    exit_record = await context.on_disk(shim_client.exit_record, path)
     try:
-        gone = await runner.orders.interruptible(context.driver.end_leftovers(path))
+        all_exited = await runner.orders.interruptible(context.driver.end_leftovers(path))
     except Cancelled:
         return
     except OSError:
-        gone = False  # its machine does not answer
+        all_exited = False  # The job's machine is unreachable.
     failed = FailedProgram(
         error_class=failure.error_class,
         restarts=restarts.count,
-        by_itself=ended_by_itself(ended, runner.orders.stop_cause),
-        gone=gone,
+        by_itself=ended_by_itself(exit_record, runner.orders.stop_cause),
+        gone=all_exited,
         lease_ends_s=runner.lease_ends_s,
         limit_s=runner.started_at_s + runner.job.timeout_ms / 1000 if runner.job.timeout_ms else 0.0,
     )
@@ -72,8 +74,8 @@ async def restart(runner: JobContext, end: End) -> None:
 
 
 async def _announce(runner: JobContext, failure: Failure, due_s: float) -> None:
-    """Raises NoRestart when the cluster does not agree, and StateDbError."""
-    count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "it failed without a word"
+    """Report a restart to the cluster and record it locally. Raises NoRestart if it is denied, and StateDbError."""
+    count, error = runner.restarts.count + 1, failure.error[:MAX_RESTART_ERROR_CHARS] or "no error message"
     command = RestartJob(*runner.key, count, failure.error_class, error, runner.context.clock.wall_ms())
     if obstacle := _obstacle(await runner.report(command)):
         raise NoRestart(obstacle)
@@ -82,7 +84,7 @@ async def _announce(runner: JobContext, failure: Failure, due_s: float) -> None:
 
 
 async def wait_for_restart(runner: JobContext) -> None:
-    """Return when the program may start again, or when the job was taken away or handed back."""
+    """Wait until the job process may restart, or until the job is reassigned or released."""
     if not runner.orders.cancel_reason:
         with contextlib.suppress(Cancelled):
             await runner.orders.interruptible(runner.restarts.permitted.wait())
@@ -90,30 +92,30 @@ async def wait_for_restart(runner: JobContext) -> None:
 
 
 async def confirm_restart(runner: JobContext, start: Prepared) -> None:
-    """Ask whether a program that ran before may start again, and give it a directory of its own."""
+    """Before a restart, confirm with the cluster that the job may continue, and switch to a new job directory."""
     if runner.restarts.failure is None:
         return
     orders = runner.orders
     orders.release_reason = await orders.interruptible(_restart_obstacle(runner)) or orders.release_reason
     orders.check()
-    used, runner.restarts.due_s = runner.folder, 0.0
+    previous_dir, runner.restarts.due_s = runner.folder, 0.0
     runner.use_job_dir()
-    await runner.context.driver.clear(used)
+    await runner.context.driver.clear(previous_dir)
 
 
 async def _restart_obstacle(runner: JobContext) -> str:
-    """Why the program must not start again, by the committed state; empty when it may.
+    """Ask the cluster whether the process may restart. Return the reason if it must not, or an empty string.
 
-    A job that was given to another node during the wait would otherwise run here until this node hears of it.
+    Without this check, a job that was reassigned during the restart delay would run here until this node learned of it.
     """
     clock = runner.context.clock
-    answer = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
-    lease_over = clock.boot_s() >= runner.lease_ends_s
-    return _obstacle(answer) or ("its lease is over" if lease_over else "")
+    response = await runner.report(ReportJob(*runner.key, Actual.RUNNING, clock.wall_ms()))
+    lease_expired = clock.boot_s() >= runner.lease_ends_s
+    return _obstacle(response) or ("the job's lease has expired" if lease_expired else "")
 
 
-def _obstacle(answer: Result | None) -> str:
-    """Why a job must not go on, by the answer to a report; empty when it may."""
-    if not isinstance(answer, Done):
-        return answer.detail if answer is not None else "it is not ours any more"
-    return "told to stop" if answer.value == Desired.STOP else ""
+def _obstacle(response: Result | None) -> str:
+    """Return why a job must not continue, given the cluster's response to a report, or an empty string."""
+    if not isinstance(response, Done):
+        return response.detail if response is not None else "the job is no longer assigned to this node"
+    return "stop requested" if response.value == Desired.STOP else ""

@@ -1,4 +1,4 @@
-"""What a program left: fetched, judged, and published."""
+"""Steps that collect, validate and publish the outputs of a job process."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from statemachine.types import Output
 
 
 async def collect(runner: JobContext, end: End) -> None:
-    """Bring what the program left into the job directory, unless it is another node's job now."""
+    """Copy the job's outputs into the local job directory, unless the job is no longer assigned to this node."""
     template, driver, path = runner.assignment.template, runner.context.driver, runner.folder.path
     if not runner.orders.disowned and template is not None:
         try:
@@ -31,7 +31,7 @@ async def collect(runner: JobContext, end: End) -> None:
         except Cancelled:
             pass
         except OSError as error:
-            end.failed(Failure("infrastructure", f"what it left could not be fetched: {error}"))
+            end.failed(Failure("infrastructure", f"cannot fetch the job's outputs: {error}"))
             end.collected = False
     if runner.orders.disowned:
         await driver.end_leftovers(path)
@@ -48,30 +48,32 @@ async def judge(runner: JobContext, end: End) -> None:
 
 
 def verdict_on(runner: JobContext) -> Success | Failure:
-    """How the program ended, by its exit, its result and the requirements of its template; blocks."""
+    """Determine a job's outcome from its exit status, its result and its template's requirements. Blocking."""
     template, context = runner.assignment.template, runner.context
-    assert template is not None  # nothing starts without one
-    ask = partial(context.driver.run_result_command, runner.folder.path, template)
-    work, notice = runner.assignment.work, bool(context.notice)
-    return job_results.judge_job(runner.folder, work, template, runner.orders.stop_cause, ask, notice=notice)
+    assert template is not None  # A job cannot start without a template.
+    run_result_command = partial(context.driver.run_result_command, runner.folder.path, template)
+    work, is_preempted = runner.assignment.work, bool(context.notice)
+    return job_results.judge_job(
+        runner.folder, work, template, runner.orders.stop_cause, run_result_command, notice=is_preempted
+    )
 
 
 async def refuse_repeated_games(runner: JobContext, end: End) -> None:
-    """Games that another item had already are no success."""
+    """Fail a job whose games duplicate the games of another work item."""
     moves, work = end.success.metrics.get(duplicates.MOVES) if end.success else None, runner.assignment.work
     if end.success is None or not moves:
         return
     with contextlib.suppress(ReplicaError):
-        if copied := await runner.context.read(lambda state: duplicates.played_before(state, work, moves)):
-            end.failed(Failure("no_output", copied, end.success.exit_code))
+        if duplicate_error := await runner.context.read(lambda state: duplicates.played_before(state, work, moves)):
+            end.failed(Failure("no_output", duplicate_error, end.success.exit_code))
 
 
 async def publish(runner: JobContext, end: End) -> None:
     if end.success is not None:
         context, commit = runner.context, runner.folder.commit
         if commit and not runner.job.version and context.feature_level >= TOLD_LEVEL:
-            others = list(end.success.metrics.items())[: MAX_METRICS - 1]
-            end.success = replace(end.success, metrics={**dict(others), COMMIT: commit})
+            other_metrics = list(end.success.metrics.items())[: MAX_METRICS - 1]
+            end.success = replace(end.success, metrics={**dict(other_metrics), COMMIT: commit})
         now_ms = context.clock.wall_ms()
         report = await context.on_disk(_store_outputs, end.success, runner.job, runner.folder, context.blobs, now_ms)
         if isinstance(report, Failure):
@@ -81,23 +83,23 @@ async def publish(runner: JobContext, end: End) -> None:
 
 
 def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore, at_ms: int) -> CompleteJob | Failure:
-    """Move the outputs into the store; returns the command that reports them. Blocks on hashing."""
+    """Move the outputs into the artifact store and return the command that reports them. Blocks while hashing."""
     outputs = []
     for output in success.outputs:
         path = folder.output(output.path)
         if path is None:
-            return Failure("no_output", f"its result.json names the output {output.path!r}, which is not in out/")
+            return Failure("no_output", f"result.json lists the output {output.path!r}, which is not in out/")
         try:
             digest, size = blobs.adopt(path)
         except OSError as error:
-            return Failure("infrastructure", f"its output {output.path!r} could not be stored: {error}")
+            return Failure("infrastructure", f"cannot store the output {output.path!r}: {error}")
         outputs.append(Output(output.path, digest, size, output.kind, output.counts))
     command = CompleteJob(
         job.job,
         job.fence,
         counts=success.counts,
         metrics=success.metrics,
-        # A training reads as many of the newest files as have enough games.
+        # Each file needs a game count, because a training job reads the newest files until it has enough games.
         outputs=importer.shared(success.counts.get("games", 0), outputs),
         match=success.match,
         stopped=success.stopped,
@@ -105,5 +107,5 @@ def _store_outputs(success: Success, job: Job, folder: JobDir, blobs: BlobStore,
         at_ms=at_ms,
     )
     if problem := command_problem(encode_command(command)):
-        return Failure("no_output", f"its result cannot be reported: {problem}", success.exit_code)
+        return Failure("no_output", f"cannot report the job's result: {problem}", success.exit_code)
     return command

@@ -1,4 +1,4 @@
-"""The interface of a step: the job that it works on, and the results that it passes to the next steps."""
+"""The interface of a job step: the job that a step works on, and the results that it passes to later steps."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ from statemachine.settings.templates import Template
 
 @dataclass
 class LocalRestarts:
-    """How often one program was started again, and why."""
+    """The restart state of one job on this node."""
 
-    #: a start that is waited for included
+    #: Number of restarts, including a pending restart.
     count: int = 0
-    #: the failure before the last restart
+    #: The failure that caused the last restart.
     failure: Failure | None = None
-    #: when the program starts again; 0 when that is not waited for
+    #: Time at which the pending restart is due, or 0 if no restart is pending.
     due_s: float = 0.0
-    #: set when it may
+    #: Set when the agent allows the pending restart to proceed.
     permitted: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def begun(self) -> int:
-        """Restarts that were not only waited for."""
+        """The number of restarts, excluding a pending restart."""
         return self.count - bool(self.due_s)
 
 
@@ -74,7 +74,7 @@ class JobContext(Protocol):
 
 
 class NotStarted(Exception):  # noqa: N818
-    """The program could not be started."""
+    """The job process could not be started."""
 
     def __init__(self, error_class: str, error: str) -> None:
         super().__init__(error)
@@ -82,14 +82,14 @@ class NotStarted(Exception):  # noqa: N818
 
 
 def hand_back(runner: JobContext, name: str, why: str, paths: Sequence[str] = (), *, lasting: bool = False) -> NoReturn:
-    """End a job that cannot run on this machine: its item goes to another one. Raises Cancelled.
+    """Release a job that cannot run on this machine, so that its work item is rescheduled. Raises Cancelled.
 
-    `name` is its template or the version of its project, of which this node gets no more jobs for now.
+    `name` identifies the job's template or code version. For now, this node receives no more jobs that use it.
     """
     context, assignment = runner.context, runner.assignment
     template = assignment.template if name == assignment.work.spec.template else None
     if paths and not any(path.startswith(str(runner.folder.path)) for path in paths):
-        lasting = True  # until one of them is there; in the job's own folder that would never be seen
+        lasting = True  # Wait until one of the paths exists. A path inside the job's own directory would never appear.
     context.programs.failed(name, why, context.clock.boot_s(), template, paths, lasting=lasting)
     runner.release(why)
     raise Cancelled(runner.orders.cancel_reason)
@@ -97,26 +97,26 @@ def hand_back(runner: JobContext, name: str, why: str, paths: Sequence[str] = ()
 
 @dataclass
 class Prepared:
-    """What was made ready for a program."""
+    """The results of the steps that prepare a job process."""
 
-    #: with the files of its project in place of the name
+    #: The job's template, with the project name replaced by the project's built directory.
     template: Template | None = None
-    #: verified inputs by their names
+    #: Paths of the verified input files, by input name.
     files: dict[str, Path] = field(default_factory=dict)
     order: ShimOrder | None = None
 
 
 @dataclass
 class End:
-    """What was found out about the end of a program."""
+    """The outcome of a job process, filled in by the steps that run after it exits."""
 
     success: Success | None = None
     failure: Failure | None = None
-    #: what it left is in the job directory
+    #: Whether the job's outputs are in the local job directory.
     collected: bool = True
-    #: reports the success
+    #: The command that reports a successful result.
     report: CompleteJob | None = None
-    #: the steps that follow have nothing to do
+    #: Whether to skip the remaining steps.
     over: bool = False
 
     def failed(self, failure: Failure) -> None:
