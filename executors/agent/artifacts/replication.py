@@ -85,11 +85,11 @@ class Replicator:
             if await self._try(copy, self._send) and not at_once:
                 self._left_to_send.add(copy.target)
 
-    def _in_turn(self, copies: list[Copy], most: int) -> list[Copy]:
+    def _in_turn(self, copies: list[Copy], limit: int) -> list[Copy]:
         """Return up to `most` copies whose target is not backing off, with the most recently failed copies last."""
         eligible = [copy for copy in copies if not self._transfers.backoff.wait_s(copy.target)]
         eligible.sort(key=lambda copy: self._tried_s.get((copy.digest, copy.target), float("-inf")))
-        return eligible[:most]
+        return eligible[:limit]
 
     async def _try(self, copy: Copy, transfer: Callable[[Copy], Awaitable[bool]]) -> bool:
         key = copy.digest, copy.target

@@ -118,10 +118,10 @@ class PlayedGames:
     async def _make_room(self, model: str) -> None:
         """Stop this model's old engine and any finished engines. At the limit, also stop the longest-idle engine."""
         now_s = self._context.clock.boot_s()
-        others = [name for name, engine in self._running.items() if name != model and engine.program.runs]
-        to_stop = [name for name in self._running if name not in others]
-        if len(others) >= PROGRAMS:
-            least_recent = min(others, key=lambda name: self._running[name].program.used_s)
+        other_models = [name for name, engine in self._running.items() if name != model and engine.program.runs]
+        to_stop = [name for name in self._running if name not in other_models]
+        if len(other_models) >= PROGRAMS:
+            least_recent = min(other_models, key=lambda name: self._running[name].program.used_s)
             if not self._running[least_recent].spare(now_s):
                 raise TooManyPlayed(f"users are already playing against {PROGRAMS} other models on this node")
             to_stop.append(least_recent)

@@ -81,7 +81,9 @@ class NotStarted(Exception):  # noqa: N818
         self.failure = Failure(error_class, error)
 
 
-def hand_back(runner: JobContext, name: str, why: str, paths: Sequence[str] = (), *, lasting: bool = False) -> NoReturn:
+def hand_back(
+    runner: JobContext, name: str, reason: str, paths: Sequence[str] = (), *, lasting: bool = False
+) -> NoReturn:
     """Release a job that cannot run on this machine, so that its work item is rescheduled. Raises Cancelled.
 
     `name` identifies the job's template or code version. For now, this node receives no more jobs that use it.
@@ -90,8 +92,8 @@ def hand_back(runner: JobContext, name: str, why: str, paths: Sequence[str] = ()
     template = assignment.template if name == assignment.work.spec.template else None
     if paths and not any(path.startswith(str(runner.folder.path)) for path in paths):
         lasting = True  # Wait until one of the paths exists. A path inside the job's own directory would never appear.
-    context.programs.failed(name, why, context.clock.boot_s(), template, paths, lasting=lasting)
-    runner.release(why)
+    context.programs.failed(name, reason, context.clock.boot_s(), template, paths, lasting=lasting)
+    runner.release(reason)
     raise Cancelled(runner.orders.cancel_reason)
 
 
