@@ -86,7 +86,7 @@ class Replicator:
                 self._left_to_send.add(copy.target)
 
     def _in_turn(self, copies: list[Copy], limit: int) -> list[Copy]:
-        """Return up to `most` copies whose target is not backing off, with the most recently failed copies last."""
+        """Return up to `limit` copies whose target is not backing off, with the most recently failed copies last."""
         eligible = [copy for copy in copies if not self._transfers.backoff.wait_s(copy.target)]
         eligible.sort(key=lambda copy: self._tried_s.get((copy.digest, copy.target), float("-inf")))
         return eligible[:limit]

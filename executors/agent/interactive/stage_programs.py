@@ -70,7 +70,7 @@ def _config_for(state: State, digest: str) -> str:
 
 
 def with_version(state: State, stage_program: StageProgram, digest_prefix: str) -> StageProgram:
-    """Return the stage's program in the code version whose digest starts with `digits`. Raises NoProgram."""
+    """Return the stage's program in the code version whose digest starts with `digest_prefix`. Raises NoProgram."""
     project = (
         state.project(stage_program.program.project)
         if stage_program.program is not None and stage_program.program.project
