@@ -1,1 +1,1 @@
-"""The resources of this host, and preemption notices."""
+"""Host resource discovery and preemption notices."""

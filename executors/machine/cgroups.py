@@ -1,7 +1,7 @@
-"""Cores and memory that this process may use: by CPU affinity and by the limits of its control groups.
+"""Determines the CPU cores and memory available to this process from its CPU affinity and cgroup limits.
 
-`docker --cpus` and the limits of Kubernetes and systemd change neither the affinity nor the machine's memory size.
-Standard library only, for Python 3.8: this file is also sent to SSH hosts.
+Limits set by `docker --cpus`, Kubernetes or systemd change neither the CPU affinity nor the reported memory size. This
+file is also sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
 
 from __future__ import annotations
@@ -15,18 +15,18 @@ MEMBERSHIP = Path("/proc/self/cgroup")
 
 
 def usable_cores() -> int:
-    """Cores that this process may use, at least one; in a container fewer than the machine has."""
-    have = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return max(min([have, *(int(quota) for quota in _quotas())]), 1)
+    """Return the number of cores that this process may use (at least 1), taking container limits into account."""
+    core_count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return max(min([core_count, *(int(quota) for quota in _quotas())]), 1)
 
 
 def usable_memory(machine_bytes: int) -> int:
-    """Bytes of memory that this process may use on a machine with `machine_bytes`."""
+    """Return the bytes of memory that this process may use on a machine that has `machine_bytes` in total."""
     return min([machine_bytes, *_memory_limits()])
 
 
 def _quotas() -> Iterator[float]:
-    """The CPU quota, in cores, of each control group of this process that has one."""
+    """Yield the CPU quota, in cores, of each of this process's cgroups that sets a quota."""
     for folder in _groups("cpu"):
         quota, _, period = _text(folder / "cpu.max").partition(" ")
         quota = quota or _text(folder / "cpu.cfs_quota_us")
@@ -43,7 +43,10 @@ def _memory_limits() -> Iterator[int]:
 
 
 def _groups(controller: str) -> Iterator[Path]:
-    """The control groups of this process and their parents: version 1 has a tree for each controller, 2 has one."""
+    """Yield the directories of this process's cgroups and their ancestors.
+
+    cgroup v1 has a separate hierarchy for each controller, while cgroup v2 has a single hierarchy.
+    """
     for line in _text(MEMBERSHIP).splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers and controller not in controllers.split(","):
@@ -51,9 +54,9 @@ def _groups(controller: str) -> Iterator[Path]:
         tree = MOUNT / controllers if controllers else MOUNT
         if controllers and not tree.is_dir():
             tree = MOUNT / controller
-        # In a container its own group may be the root of the tree, while the path is that of the host.
-        inner = tree.joinpath(*(part for part in path.split("/") if part not in ("", "..")))
-        yield from (folder for folder in (inner, *inner.parents) if folder == tree or tree in folder.parents)
+        # In a container, the process's cgroup may be mounted as the root, although `path` is still the host's path.
+        group_dir = tree.joinpath(*(part for part in path.split("/") if part not in ("", "..")))
+        yield from (folder for folder in (group_dir, *group_dir.parents) if folder == tree or tree in folder.parents)
 
 
 def _text(path: Path) -> str:

@@ -1,4 +1,4 @@
-"""How much of a disk stays free: below that its node gets no work."""
+"""The minimum free disk space below which a node accepts no jobs."""
 
 from __future__ import annotations
 
@@ -9,29 +9,33 @@ from executors.machine.host import GIB, Disk
 
 @dataclass(frozen=True, slots=True)
 class DiskFloor:
-    """A disk is low when its free space is below both the percentage and the size.
+    """Free space thresholds. A disk is low when its free space is below both the percentage and the absolute size.
 
-    The percentage alone would refuse work with hundreds of free gigabytes, the size alone on every small disk.
+    Using only the percentage would block jobs on a large disk with hundreds of free gigabytes. Using only
+    by itself would block jobs on every small disk.
     """
 
     percent: float = 10.0
     free_bytes: int = 20 * GIB
 
     def shortage(self, free: int, total: int, was_low: bool = False) -> str:
-        """Why the disk is low; empty when it is not. A low disk stays low until a fifth above the floor."""
-        slack = 1.2 if was_low else 1.0
-        share = 100.0 * free / max(total, 1)
-        if share >= self.percent * slack or free >= self.free_bytes * slack:
+        """Return a low-disk message, or an empty string if there is enough free space.
+
+        A disk that was low stays low until its free space is 20 % above a threshold.
+        """
+        hysteresis = 1.2 if was_low else 1.0
+        free_percent = 100.0 * free / max(total, 1)
+        if free_percent >= self.percent * hysteresis or free >= self.free_bytes * hysteresis:
             return ""
         return (
-            f"low disk: {free / GIB:.1f} GiB free ({share:.1f} %), the floor is "
-            f"{self.free_bytes / GIB:.1f} GiB and {self.percent:g} %"
+            f"low disk: {free / GIB:.1f} GiB free ({free_percent:.1f} %), the minimum is "
+            f"{self.free_bytes / GIB:.1f} GiB or {self.percent:g} %"
         )
 
     def of(self, total_bytes: int) -> int:
-        """Free bytes below which a disk of this size is low."""
+        """Return the number of free bytes below which a disk of this size is low."""
         return min(int(total_bytes * self.percent / 100), self.free_bytes)
 
     def above(self, disk: Disk) -> int:
-        """Bytes that may still be written before the disk is low."""
+        """Return the number of bytes that can still be written before the disk is low."""
         return max(disk.free_bytes - self.of(disk.total_bytes), 0)

@@ -1,4 +1,4 @@
-"""This machine: CPU, RAM, disk, boot id and clock."""
+"""Information about this machine: CPU, RAM, disk, boot ID and clocks."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ from executors.process import shim
 from statemachine.types import Gpu
 
 GIB = 1024**3
-#: percent of the RAM that Metal lets programs use by default
+#: The percentage of RAM that Apple's Metal API lets programs use by default.
 METAL_SHARE = 75
 
 
 def metal(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ...]:
-    """The GPU of an Apple machine, which shares its memory and which NVML does not know; none on other machines.
+    """Return the GPU of an Apple silicon machine, or an empty tuple on other machines.
 
-    `chip` is its brand, such as "Apple M2 Pro", by which placement knows its speed.
+    This GPU shares system memory and is not visible to NVML. `chip` is the brand name, such as "Apple M2 Pro", from
+    which the scheduler derives the GPU's speed.
     """
     if system != "Darwin" or machine != "arm64":
         return ()
@@ -35,19 +36,19 @@ def metal(system: str, machine: str, chip: str, ram_bytes: int) -> tuple[Gpu, ..
 
 
 class Clock(Protocol):
-    """What the agent measures with; tests have their own."""
+    """The agent's time source, which tests can replace."""
 
     def boot_s(self) -> float:
-        """Seconds of this boot, counting suspended time; leases are measured with it."""
+        """Return the seconds since boot, including suspended time. Leases are measured with this clock."""
         ...
 
     def wall_ms(self) -> int:
-        """Milliseconds since 1970, for people and for the choice of an incarnation."""
+        """Return Unix time in milliseconds, used for display and for choosing the node's incarnation number."""
         ...
 
 
 class HostClock:
-    """The clocks of the machine. Boot-time seconds include suspended time."""
+    """The machine's real clocks. The time since boot includes suspended time."""
 
     def boot_s(self) -> float:
         return shim.boot_s()
@@ -58,7 +59,7 @@ class HostClock:
 
 @cache
 def boot_id() -> str:
-    """Identifies the present boot of the machine."""
+    """Return an ID that is unique to the current boot of this machine."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
@@ -66,7 +67,7 @@ def boot_id() -> str:
 
 
 def _sysctl(name: str) -> str:
-    """A text value of sysctl on macOS; empty elsewhere."""
+    """Return a sysctl string value on macOS, or an empty string on other systems."""
     if platform.system() != "Darwin":
         return ""
     library = ctypes.CDLL(None)
@@ -77,14 +78,14 @@ def _sysctl(name: str) -> str:
 
 
 class Load(NamedTuple):
-    """How much of a machine's processors was in use, and how much RAM is left."""
+    """A machine's CPU utilization and available RAM."""
 
     cpu_busy_percent: float
     ram_free_bytes: int
 
 
 def load() -> Load:
-    """The load of this machine; that of the processors is the mean since the last call."""
+    """Measure this machine's load. CPU utilization is averaged over the time since the previous call."""
     return Load(psutil.cpu_percent(), psutil.virtual_memory().available)
 
 
@@ -95,7 +96,7 @@ class HostFacts:
     cpu_cores: int
     ram_bytes: int
     disk_bytes: int
-    #: GPUs that NVML does not know
+    #: Apple GPUs, which are not visible to NVML.
     metal: tuple[Gpu, ...] = ()
 
 
@@ -106,7 +107,7 @@ class Disk:
 
 
 def facts(data_dir: Path) -> HostFacts:
-    """Facts that do not change while the process runs. The disk is that of `data_dir`."""
+    """Return the host properties that stay constant while the process runs. The disk is the one holding `data_dir`."""
     ram_bytes = memory_bytes()
     return HostFacts(
         hostname=platform.node()[:256],
@@ -119,14 +120,15 @@ def facts(data_dir: Path) -> HostFacts:
 
 
 def memory_bytes() -> int:
-    """Memory that this process may use; in a container less than the machine has."""
+    """Return the bytes of memory that this process may use, taking container limits into account."""
     return cgroups.usable_memory(psutil.virtual_memory().total)
 
 
 def cores_for_jobs(reserve: int) -> tuple[int, ...]:
-    """The cores that jobs may use when the first `reserve` cores are kept for the node; empty: any.
+    """Return the cores that jobs may use after the first `reserve` cores are reserved for the node process.
 
-    Jobs always get at least one. Without CPU affinity in the kernel (macOS) none is reserved.
+    An empty tuple means no restriction. Jobs always get at least one core. On systems without CPU affinity (macOS), no
+    cores are reserved.
     """
     if not reserve or not hasattr(os, "sched_getaffinity"):
         return ()

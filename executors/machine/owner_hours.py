@@ -1,4 +1,4 @@
-"""The hours in which the owner of a workstation gives it to the cluster, by the machine's own clock and time zone."""
+"""The weekly hours during which a workstation's owner lends it to the cluster, in the machine's local time."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from statemachine.schema.peers import OWNED
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 GROUPS = {"daily": range(7), "weekdays": range(5), "weekends": range(5, 7)}
 DAY, WEEK = 1_440, 7 * 1_440
-#: minutes before the end of the hours in which no job is started; most selfplay ends within them
+#: No job starts in this many minutes before the owner takes the machine back. Most self-play jobs finish in that time.
 LAST = 15
-EXAMPLES = "write `20:00-08:00`, `Sat Sun` or `Mon-Fri 20:00-08:00, Sat Sun`"
+EXAMPLES = "use a form such as `20:00-08:00`, `Sat Sun` or `Mon-Fri 20:00-08:00, Sat Sun`"
 
 _TIME = r"(\d{1,2})(?:[:.]?(\d{2}))? ?([ap]m)?"
 _SPAN = re.compile(rf"{_TIME} ?- ?{_TIME}(?![\w:.])")
 _DAYS = re.compile(r"([a-z]{2,})\.?(?: ?- ?([a-z]{2,})\.?)?(?!\w)")
-#: what people type for a dash or a blank
+#: Patterns that normalize alternative spellings of the range dash and the separating space.
 _SPELLINGS = ((r"\s*[\u2010-\u2015\u2212]\s*|\s+(to|until|till)\s+", "-"), (r"\s+(and|&)\s+|\s+", " "))
 
 
 class OwnerHours:
-    """Days, spans of time, or days with the spans on them. A span over midnight belongs to the day it begins on."""
+    """A weekly schedule of days, time ranges, or both. A range that crosses midnight belongs to its starting day."""
 
     def __init__(self, text: str) -> None:
-        """Raises ValueError with a sentence."""
-        #: by minute of the week, whether the cluster has the machine
+        """Parse a schedule. Raises ValueError with a user-facing message if it is invalid."""
+        #: For each minute of the week, 1 if the cluster may use the machine.
         self._given = bytearray(WEEK)
         for days, spans in _entries(text):
             for day in days or range(7):
@@ -36,47 +36,50 @@ class OwnerHours:
                         self._given[(day * DAY + minute) % WEEK] = 1
 
     def notice(self, now: datetime) -> str:
-        """That the owner has the machine now; empty when the cluster does."""
+        """Return a message if the machine is currently reserved for its owner, or an empty string otherwise."""
         minute = _minute_of_week(now)
         return "" if self._given[minute] else f"{OWNED} until {self._next(minute, 1)}"
 
     def refusal(self, now: datetime) -> str:
-        """Why no job should start: the owner has the machine now or soon. Empty when any may."""
+        """Return why no job may start because the owner has, or will soon have, the machine. Return "" if jobs may
+        start.
+        """
         minute = _minute_of_week(now)
-        soon = any(not self._given[(minute + n) % WEEK] for n in range(LAST))
-        last = f"{OWNED} from {self._next(minute, 0)} on, and no job is started shortly before"
-        return self.notice(now) or (last if soon else "")
+        closes_soon = any(not self._given[(minute + n) % WEEK] for n in range(LAST))
+        closing_message = f"{OWNED} from {self._next(minute, 0)} on, so no new jobs start shortly before that time"
+        return self.notice(now) or (closing_message if closes_soon else "")
 
     def _next(self, minute: int, given: int) -> str:
-        """When the machine changes hands."""
-        at = (self._given[minute:] + self._given).find(given) + minute
-        return f"{DAYS[at // DAY % 7][:3].title()} {at // 60 % 24:02}:{at % 60:02}"
+        """Return the next day and time at which the machine's availability equals `given`."""
+        change_minute = (self._given[minute:] + self._given).find(given) + minute
+        return f"{DAYS[change_minute // DAY % 7][:3].title()} {change_minute // 60 % 24:02}:{change_minute % 60:02}"
 
 
 def _entries(text: str) -> list[tuple[list[int], list[tuple[int, int]]]]:
-    """Days and the spans on them; no days are all days, no spans are the whole day."""
-    found: list[tuple[list[int], list[tuple[int, int]]]] = []
-    for one in filter(None, (part.strip(" ,") for part in _plain(text).split(";"))):
+    """Parse a schedule into (days, time ranges) pairs. No days means every day, and no ranges means the whole day."""
+    entries: list[tuple[list[int], list[tuple[int, int]]]] = []
+    for clause in filter(None, (part.strip(" ,") for part in _plain(text).split(";"))):
         days: list[int] = []
         spans: list[tuple[int, int]] = []
-        found.append((days, spans))
-        parted = False
-        for part, after_comma in _parts(one):
-            parted |= after_comma
+        entries.append((days, spans))
+        saw_comma = False
+        for part, after_comma in _parts(clause):
+            saw_comma |= after_comma
             if part.re is _DAYS:
                 if spans:
-                    found.append((days := [], spans := []))
-                    parted = False
+                    entries.append((days := [], spans := []))
+                    saw_comma = False
                 days += _days(part[1], part[2])
                 continue
-            if parted and days and not spans:
+            if saw_comma and days and not spans:
                 raise ValueError(
-                    f"is {part[0]} meant for all days before it? If so, leave out the comma, else make it a semicolon"
+                    f"ambiguous comma before {part[0]}; remove the comma to apply this time range to all preceding "
+                    "days, or replace it with a semicolon to apply the range to every day"
                 )
             spans.append((_minute(*part.group(1, 2, 3)), _minute(*part.group(4, 5, 6))))
-    if not found:
-        raise ValueError(f"it names no hours; {EXAMPLES}")
-    return found
+    if not entries:
+        raise ValueError(f"no hours are specified; {EXAMPLES}")
+    return entries
 
 
 def _plain(text: str) -> str:
@@ -87,13 +90,13 @@ def _plain(text: str) -> str:
 
 
 def _parts(rest: str) -> Iterator[tuple[re.Match[str], bool]]:
-    """The days and spans in a text, and whether a comma stands before each."""
+    """Yield each day or time range in a text, and whether a comma precedes it."""
     while rest:
         after_comma = rest[0] == ","
         rest = rest.lstrip(" ,")
         part = _SPAN.match(rest) or _DAYS.match(rest)
         if part is None:
-            raise ValueError(f"{rest!r} is neither a day nor a span of time; {EXAMPLES}")
+            raise ValueError(f"invalid day or time range {rest!r}; {EXAMPLES}")
         yield part, after_comma
         rest = rest[part.end() :].lstrip()
 
@@ -107,18 +110,18 @@ def _days(first: str, last: str | None) -> list[int]:
 
 
 def _day(name: str) -> int:
-    found = [n for n, day in enumerate(DAYS) if day.startswith(name) or name == f"{day}s"]
-    if len(found) != 1:
-        raise ValueError(f"{name!r} is no day; {EXAMPLES}")
-    return found[0]
+    matches = [n for n, day in enumerate(DAYS) if day.startswith(name) or name == f"{day}s"]
+    if len(matches) != 1:
+        raise ValueError(f"invalid day {name!r}; {EXAMPLES}")
+    return matches[0]
 
 
-def _minute(hour: str, minute: str | None, half: str | None) -> int:
-    """The minute of the day."""
+def _minute(hour: str, minute: str | None, am_pm: str | None) -> int:
+    """Convert a time of day to minutes since midnight."""
     h, m = int(hour), int(minute or 0)
-    if m > 59 or h * 60 + m > DAY or (half and not 1 <= h <= 12):
-        raise ValueError(f"{hour}:{m:02}{half or ''} is no time of day")
-    return (h % 12 + 12 * (half == "pm") if half else h) * 60 + m
+    if m > 59 or h * 60 + m > DAY or (am_pm and not 1 <= h <= 12):
+        raise ValueError(f"invalid time of day {hour}:{m:02}{am_pm or ''}")
+    return (h % 12 + 12 * (am_pm == "pm") if am_pm else h) * 60 + m
 
 
 def _minute_of_week(now: datetime) -> int:

@@ -1,4 +1,4 @@
-"""Whether the provider is about to take this machine away, or its owner has it."""
+"""Detects that the cloud provider is about to preempt this machine, or that the machine is reserved for its owner."""
 
 from __future__ import annotations
 
@@ -28,42 +28,44 @@ from statemachine.schema.peers import PREEMPTED
 
 log = logging.getLogger(__name__)
 
-#: headers that providers require for requests of metadata; none is a secret
+#: Headers that cloud providers require on metadata requests. They contain no secrets.
 HEADERS = {"Metadata-Flavor": "Google", "Metadata": "true"}
-#: answers of a URL that mean no notice; the last one is Google's for a live migration
+#: Response bodies that mean there is no preemption notice. Google sends the last value for a live migration.
 NO_NOTICE = frozenset({"", "false", "no", "none", "null", "0", "migrate_on_host_maintenance"})
-#: Azure's events after which the machine or its disk is gone; Reboot and Freeze are others
+#: Azure event types that remove the machine or its disk. Reboot and Freeze events do not.
 REMOVALS = frozenset({"Preempt", "Terminate", "Redeploy"})
-#: where Azure provides the name of this machine, since its events may be about another one
+#: The Azure path that returns this machine's name, which is needed because events may concern other machines.
 AZURE_NAME = "/metadata/instance/compute/name?api-version=2021-02-01&format=text"
-#: where Amazon hands out the token that it requires below this path; a request without one is answered with 401
+#: The AWS path that issues metadata tokens, and the path prefix under which requests without a token get HTTP 401.
 AMAZON_TOKEN, AMAZON_PATH = "/latest/api/token", "/latest/"
 TOKEN_LASTS_S = 21_600
 HOP_LIMIT = (
-    "its token does not arrive; in a container that takes a hop limit of 2: aws ec2 modify-instance-metadata-options "
-    "--http-put-response-hop-limit 2 --instance-id ID"
+    "the metadata token request timed out; a container requires a hop limit of 2: "
+    "aws ec2 modify-instance-metadata-options --http-put-response-hop-limit 2 --instance-id ID"
 )
-#: unless a VM asks for more, Google gives its notice with the shutdown signal, this long before the power is cut
+#: Google's default notice period. Unless a VM requests more, the notice comes with the shutdown signal, this long
+#: before power-off.
 GOOGLE_S = 30.0
-#: for a command, and for each answer of a URL
+#: Timeout for the notice command, and for each HTTP request.
 ANSWER_S = 5.0
-#: for a command that was killed
+#: How long to wait for a killed command to exit.
 ENDS_S = 1.0
-#: for all answers of a URL
+#: Total timeout for all HTTP requests of one poll.
 ANSWERS_S = 12.0
 MOST_CHARS = 120
 
 
 class PreemptionNotice:
-    """Asks whether the cluster has to leave this machine. Use it in one event loop.
+    """Polls whether the cluster must vacate this machine. Use an instance from a single event loop.
 
-    hours     the notice is there outside of the hours that the owner gives
-    file      the notice is there when the file exists
-    command   ... when it exits with 0
-    url       ... when it answers 200 with something other than a no
+        source    signals a notice when
+        hours     the current time is outside the hours that the owner allows
+        file      the file exists
+        command   the command exits with code 0
+        url       the URL returns HTTP 200 with a body other than a negative value such as "false"
 
-    A source that cannot be asked counts as no notice, and the log says why. A restart or a short pause of the machine
-    is none either.
+    If a source cannot be queried, the reason is logged and no notice is assumed. A reboot or a short pause of the
+    machine does not count as a notice either.
     """
 
     def __init__(
@@ -75,7 +77,7 @@ class PreemptionNotice:
         hours: OwnerHours | None = None,
         now: Callable[[], datetime] = datetime.now,
     ) -> None:
-        """`lasts_s` is how long the machine is there after a notice whose provider does not say it."""
+        """Configure the sources. `lasts_s` is the notice period to assume if the provider gives no deadline."""
         self._hours = hours
         self._now = now
         self._file = file
@@ -83,11 +85,11 @@ class PreemptionNotice:
         self._url = url
         self._lasts_s = lasts_s
         self._token = ""
-        #: since when there is a notice
+        #: The monotonic time at which the current notice was first seen.
         self._since_s: float | None = None
-        #: by source: why it could not be asked the last time
+        #: The error from the last query of each source.
         self._trouble: dict[str, str] = {}
-        #: seconds until the machine goes, as of the last look; None when that is not known
+        #: Seconds until the machine is preempted, as of the last poll. None if unknown.
         self.left_s: float | None = None
 
     @property
@@ -95,10 +97,10 @@ class PreemptionNotice:
         return bool(self._hours or self._file or self._command or self._url)
 
     async def poll(self) -> str:
-        """The notice in one line; empty when there is none."""
+        """Return the current notice as a single line, or an empty string if there is no notice."""
         self.left_s = None
-        for ask in (self._by_file, self._by_command, self._by_url):
-            if notice := await ask():
+        for poll_source in (self._by_file, self._by_command, self._by_url):
+            if notice := await poll_source():
                 now = time.monotonic()
                 self._since_s = now if self._since_s is None else self._since_s
                 if self.left_s is None and self._lasts_s is not None:
@@ -108,11 +110,14 @@ class PreemptionNotice:
         return self._hours.notice(self._now()) if self._hours else ""
 
     def refusal(self) -> str:
-        """Why the owner's hours let no job start, as they do shortly before their end too; empty when any may."""
+        """Return why the owner's schedule blocks new jobs, or an empty string if jobs may start.
+
+        New jobs are also blocked shortly before the allowed hours end.
+        """
         return self._hours.refusal(self._now()) if self._hours else ""
 
     def _not_asked(self, source: str, name: str, reason: str) -> None:
-        """Log why a source cannot be asked, once for each reason; an empty one ends it."""
+        """Log why a source could not be queried, unless the reason is unchanged. An empty reason clears the error."""
         if reason and reason != self._trouble.get(source):
             log.warning("event=notice_not_asked source=%s name=%s error=%s", source, name, reason)
         self._trouble[source] = reason
@@ -149,11 +154,11 @@ class PreemptionNotice:
             async with asyncio.timeout(ANSWER_S):
                 notice, _ = await process.communicate()
         except TimeoutError:
-            self._not_asked("command", name, f"no answer in {ANSWER_S:g} s")
+            self._not_asked("command", name, f"timed out after {ANSWER_S:g} s")
             return ""
         finally:
             if notice is None:
-                # With all that it has started, such as the `curl` of a shell.
+                # Kill the whole process group, including child processes such as a `curl` started by a shell.
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 with contextlib.suppress(TimeoutError):
@@ -170,65 +175,69 @@ class PreemptionNotice:
         if not self._url:
             return ""
         reason = notice = ""
-        # Not the client of the node, which would send the node's token.
+        # Use a separate HTTP client, because the node's client would send the node's token.
         async with httpx.AsyncClient(verify=_authorities(), timeout=ANSWER_S, trust_env=False, headers=HEADERS) as http:
             try:
                 async with asyncio.timeout(ANSWERS_S):
-                    answer = await self._answer(http)
-                    if answer.status_code == httpx.codes.OK:
-                        notice = await self._in_answer(answer, http)
-                    elif answer.status_code != httpx.codes.NOT_FOUND:
-                        reason = f"it answers {answer.status_code}"
+                    response = await self._answer(http)
+                    if response.status_code == httpx.codes.OK:
+                        notice = await self._in_answer(response, http)
+                    elif response.status_code != httpx.codes.NOT_FOUND:
+                        reason = f"received HTTP {response.status_code}"
             except TimeoutError:
-                reason = f"no answer in {ANSWERS_S:g} s"
-            # httpx parses the URL here; errors in it are no HTTPError.
+                reason = f"timed out after {ANSWERS_S:g} s"
+            # httpx parses the URL during the request, and URL errors are not subclasses of HTTPError.
             except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-                # An error about a URL quotes it, and a URL may hold a password or a key.
-                reason = str(error) or type(error).__name__ if isinstance(error, httpx.HTTPError) else "it is no URL"
+                # Do not log the text of URL errors, because it quotes the URL, which may contain a password or key.
+                reason = str(error) or type(error).__name__ if isinstance(error, httpx.HTTPError) else "invalid URL"
         self._not_asked("url", _without_secrets(self._url), reason)
         return notice
 
     async def _answer(self, http: httpx.AsyncClient) -> httpx.Response:
-        """The answer of the URL, with Amazon's token where that is asked for."""
-        answer = await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token} if self._token else {})
-        if answer.status_code != httpx.codes.UNAUTHORIZED or not answer.url.path.startswith(AMAZON_PATH):
-            return answer
-        lasts = {"X-aws-ec2-metadata-token-ttl-seconds": str(TOKEN_LASTS_S)}
+        """Request the notice URL, obtaining an AWS metadata token if the server requires one."""
+        response = await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token} if self._token else {})
+        if response.status_code != httpx.codes.UNAUTHORIZED or not response.url.path.startswith(AMAZON_PATH):
+            return response
+        ttl_headers = {"X-aws-ec2-metadata-token-ttl-seconds": str(TOKEN_LASTS_S)}
         try:
-            token = await http.put(httpx.URL(self._url).join(AMAZON_TOKEN), headers=lasts)
+            token = await http.put(httpx.URL(self._url).join(AMAZON_TOKEN), headers=ttl_headers)
         except httpx.TimeoutException:
             raise httpx.ReadTimeout(HOP_LIMIT) from None
         if token.status_code != httpx.codes.OK:
-            return answer
+            return response
         self._token = token.text.strip()
         return await http.get(self._url, headers={"X-aws-ec2-metadata-token": self._token})
 
-    async def _in_answer(self, answer: httpx.Response, http: httpx.AsyncClient) -> str:
-        """The notice in what a URL answered; empty when that is a no."""
-        if _line(answer.text).lower() in NO_NOTICE:
+    async def _in_answer(self, response: httpx.Response, http: httpx.AsyncClient) -> str:
+        """Return the notice contained in an HTTP response, or an empty string if the response has no notice."""
+        if _line(response.text).lower() in NO_NOTICE:
             return ""
-        found = _decoded(answer.text)
-        if isinstance(found, dict) and isinstance(found.get("Events"), list):
-            events = [one for one in found["Events"] if isinstance(one, dict)]
+        body = _decoded(response.text)
+        if isinstance(body, dict) and isinstance(body.get("Events"), list):
+            events = [event for event in body["Events"] if isinstance(event, dict)]
             return await self._by_events([e for e in events if e.get("EventType") in REMOVALS], http)
-        if found is not None and not found:
+        if body is not None and not body:
             return ""
-        self.left_s = _seconds_left(found, datetime.now(UTC))
-        if "metadata-flavor" in answer.headers and self._lasts_s is None:
+        self.left_s = _seconds_left(body, datetime.now(UTC))
+        if "metadata-flavor" in response.headers and self._lasts_s is None:
             self._lasts_s = GOOGLE_S
-        return _line(answer.text)
+        return _line(response.text)
 
     async def _by_events(self, removals: list[dict[str, Any]], http: httpx.AsyncClient) -> str:
-        """The notice in Azure's removal events, which may be about other machines of the group."""
+        """Return the notice from Azure's removal events, skipping events that concern other machines in the group."""
         if not removals:
             return ""
-        own = ""
+        own_name = ""
         with contextlib.suppress(httpx.HTTPError):
-            name = await http.get(httpx.URL(self._url).join(AZURE_NAME))
-            own = name.text.strip().lower() if name.status_code == httpx.codes.OK else ""
+            response = await http.get(httpx.URL(self._url).join(AZURE_NAME))
+            own_name = response.text.strip().lower() if response.status_code == httpx.codes.OK else ""
         for event in removals:
             machines = event.get("Resources")
-            if not own or not isinstance(machines, list) or own in (str(one).lower() for one in machines):
+            if (
+                not own_name
+                or not isinstance(machines, list)
+                or own_name in (str(machine).lower() for machine in machines)
+            ):
                 self.left_s = _seconds_left(event, datetime.now(UTC))
                 return _line(f"{event['EventType']} {event.get('NotBefore') or 'now'}")
         return ""
@@ -236,17 +245,17 @@ class PreemptionNotice:
 
 @cache
 def _authorities() -> ssl.SSLContext:
-    """The public ones, read once: that takes longer than an answer."""
+    """Return an SSL context with the public CA certificates. It is cached because loading is slower than a request."""
     return httpx.create_ssl_context(trust_env=False)
 
 
 def _without_secrets(url: str) -> str:
-    """A URL for the log: without user, password and query."""
+    """Return a URL without its user name, password and query string, for logging."""
     return re.sub(r"//[^/]*@", "//", url.partition("?")[0])
 
 
 def _decoded(text: str) -> Any:
-    """The value of a JSON text; None when it is no JSON."""
+    """Decode a JSON text, or return None if it is not valid JSON."""
     try:
         return msgspec.json.decode(text)
     except UNDECODABLE:
@@ -254,7 +263,7 @@ def _decoded(text: str) -> Any:
 
 
 def _seconds_left(notice: Any, now: datetime) -> float | None:
-    """Seconds until the time that Amazon (`time`) or Azure (`NotBefore`) names; None when there is none."""
+    """Return the seconds until the deadline from AWS (`time`) or Azure (`NotBefore`), or None if there is none."""
     if not isinstance(notice, Mapping):
         return None
     try:
@@ -270,6 +279,6 @@ def _seconds_left(notice: Any, now: datetime) -> float | None:
 
 
 def _line(text: str) -> str:
-    """The first line, printable and not too long."""
+    """Return the first line of a text, truncated and without unprintable characters."""
     first = text.strip().partition("\n")[0]
     return "".join(c for c in first if c.isprintable())[:MOST_CHARS]

@@ -13,10 +13,10 @@ import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-#: The release that `CUDA_BUILDS` describes. It equals the pin in constraints.txt.
+#: The torch release that `CUDA_BUILDS` describes. It must equal the version pinned in constraints.txt.
 TORCH_VERSION = "2.13.0"
 INDEX_ROOT = "https://download.pytorch.org/whl"
-#: The oldest Linux driver for each major CUDA version. It also runs programs built for a later minor version.
+#: The oldest Linux driver for each major CUDA version. That driver also runs programs built for later minor versions.
 MINIMUM_DRIVER = {12: 525, 13: 580}
 NVIDIA_SMI_TIMEOUT_S = 60
 
@@ -34,11 +34,11 @@ class DriverQueryError(Exception):
 
 @dataclass(frozen=True)
 class TorchBuild:
-    """One of the builds in which a release of torch is published."""
+    """A published build variant of a torch release, such as the CPU build or a CUDA build."""
 
     #: The local version label and the last part of the index URL, such as `cu126`.
     name: str
-    #: 0 for the CPU build.
+    #: The major CUDA version, or 0 for the CPU build.
     cuda_major: int
     #: The compute capabilities that the build has kernels for, by processor architecture.
     kernels: Mapping[str, tuple[Capability, ...]]
@@ -108,8 +108,8 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
         listed = " and ".join(f"{major}.{minor}" for major, minor in gpus) or "unknown"
         raise NoTorchBuildError(
             f"no build of torch {TORCH_VERSION} for {architecture} supports GPUs of compute capability {listed}; "
-            "limit the node to GPUs that one build supports, or to none, with the setting `gpus` (fleet install --set "
-            "gpus=none); for an installation by hand, use CUDA_VISIBLE_DEVICES"
+            "use the `gpus` setting to limit the node to GPUs that a single build supports, or to no GPUs "
+            "(fleet install --set gpus=none); for a manual installation, use CUDA_VISIBLE_DEVICES"
         )
     driver_major = int(driver_cuda.partition(".")[0])
     for build in candidates:
@@ -123,7 +123,7 @@ def choose_build(driver_cuda: str, capabilities: Iterable[Capability] = (), arch
 
 
 def advice(driver_cuda: str, capabilities: Iterable[Capability] = (), python: str = sys.executable) -> str:
-    """Return what to do when the torch of an interpreter cannot use this machine's GPUs."""
+    """Return the recommended fix for an interpreter whose torch build cannot use this machine's GPUs."""
     try:
         return f"run `{choose_build(driver_cuda, capabilities).install_command(python)}`"
     except NoTorchBuildError as error:
@@ -131,10 +131,10 @@ def advice(driver_cuda: str, capabilities: Iterable[Capability] = (), python: st
 
 
 def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capability]]:
-    """Ask `nvidia-smi` for the arguments of `choose_build`. Raises DriverQueryError.
+    """Query `nvidia-smi` for the CUDA version and compute capabilities. Raises DriverQueryError.
 
-    `visible_devices` has the format of CUDA_VISIBLE_DEVICES. The CUDA version is only the major one, and is empty if
-    there is no driver or no visible GPU.
+    The result is the input of `choose_build`. `visible_devices` has the format of CUDA_VISIBLE_DEVICES. Only the major
+    CUDA version is returned, and it is empty if there is no driver or no visible GPU.
     """
     if visible_devices is not None and visible_devices.strip() in ("", "-1"):
         return "", []
@@ -142,12 +142,12 @@ def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capabili
         try:
             rows = _query_gpus("index,uuid,driver_version,compute_cap")
         except DriverQueryError:
-            # Old drivers do not know the field compute_cap.
+            # Old drivers do not support the compute_cap field.
             rows = _query_gpus("index,uuid,driver_version")
     except FileNotFoundError:
         return "", []
     names = [name.strip() for name in (visible_devices or "").split(",") if name.strip()]
-    # A MIG instance is not listed under its own name, so then all GPUs count.
+    # MIG instances are not listed by name. If no name matches, consider all GPUs.
     rows = [row for row in rows if any(name == row[0] or row[1].startswith(name) for name in names)] or rows
     driver = int(rows[0][2].partition(".")[0])
     cuda_major = max((cuda for cuda, minimum in MINIMUM_DRIVER.items() if driver >= minimum), default=11)
@@ -156,7 +156,7 @@ def query_driver(visible_devices: str | None = None) -> tuple[str, list[Capabili
 
 
 def _query_gpus(fields: str) -> list[list[str]]:
-    """Return the fields of each GPU. Raises FileNotFoundError without `nvidia-smi`, and DriverQueryError."""
+    """Return the given fields for each GPU. Raises DriverQueryError, or FileNotFoundError without `nvidia-smi`."""
     command = ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader"]
     try:
         result = subprocess.run(

@@ -1,9 +1,10 @@
-"""The GPUs that a node may offer: those that both its `gpus` setting and its CUDA_VISIBLE_DEVICES allow.
+"""Restricts a node to the GPUs that both its `gpus` setting and CUDA_VISIBLE_DEVICES allow.
 
-Both list devices by index, UUID, unique UUID prefix or MIG name. A whole device stands for all its MIG instances.
+Both list devices by index, UUID, unique UUID prefix or MIG name. Listing a physical device selects all of its MIG
+instances.
 
-The variable is read as CUDA reads it: the first entry that names no device ends the list, and indexes count the fastest
-device first unless CUDA_DEVICE_ORDER is PCI_BUS_ID. Indexes in the setting are those of nvidia-smi.
+CUDA_VISIBLE_DEVICES is interpreted as CUDA does: the list ends at the first entry that matches no device, and devices
+are numbered fastest first unless CUDA_DEVICE_ORDER is PCI_BUS_ID. The `gpus` setting uses nvidia-smi's indexes.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ log = logging.getLogger(__name__)
 
 _INDEX = re.compile(r"\+?[0-9]{1,9}")
 _UUID = re.compile(r"(?:GPU|MIG)-[\w/-]+", re.ASCII | re.IGNORECASE)
-#: first entries with which people and Slurm hide all GPUs on purpose
+#: Values of the first CUDA_VISIBLE_DEVICES entry that users and Slurm set to hide all GPUs deliberately.
 _HIDING = frozenset({"", "-1", "none", "nodevfiles"})
-#: Prints the UUIDs of the devices in CUDA's order. It runs in a process of its own, so the node never loads CUDA.
+#: A script that prints the device UUIDs in CUDA's order. It runs in a subprocess so that the node never loads CUDA.
 _LIST_CUDA_DEVICES = """
 import ctypes, sys, uuid
 cuda, count, device, raw = ctypes.CDLL("libcuda.so.1"), ctypes.c_int(), ctypes.c_int(), ctypes.create_string_buffer(16)
@@ -39,7 +40,7 @@ for index in range(count.value):
 """
 CUDA_TIMEOUT_S = 20.0
 UNKNOWN_ORDER = (
-    "grant: CUDA_VISIBLE_DEVICES has indexes, the GPUs differ, and CUDA does not report their order; "
+    "grant: CUDA_VISIBLE_DEVICES uses indexes, but the GPUs are different models and CUDA did not report their order; "
     "use UUIDs (nvidia-smi -L) or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
 )
 
@@ -51,13 +52,13 @@ def parse_setting(text: str) -> tuple[str, ...] | None:
         return None if entries[0].lower() == "all" else ()
     for entry in entries:
         if not (_INDEX.fullmatch(entry) or _UUID.fullmatch(entry)):
-            raise ValueError(f"{entry!r} names no GPU; give indexes or UUIDs as `nvidia-smi -L` shows, all, or none")
+            raise ValueError(f"invalid GPU {entry!r}; expected indexes or UUIDs from `nvidia-smi -L`, all, or none")
     return entries
 
 
 @dataclass(frozen=True, slots=True)
 class GpuGrant:
-    """The entries of the setting and of the variable; None is no restriction."""
+    """The entries of the `gpus` setting and of CUDA_VISIBLE_DEVICES. None means no restriction."""
 
     setting: tuple[str, ...] | None = None
     visible: tuple[str, ...] | None = None
@@ -65,7 +66,7 @@ class GpuGrant:
 
     @classmethod
     def of(cls, setting: str, environment: Mapping[str, str]) -> GpuGrant:
-        """Read the grant of a node with this `gpus` setting and environment. Raises ValueError for a bad setting."""
+        """Build the grant from a node's `gpus` setting and environment. Raises ValueError if the setting is invalid."""
         variable = environment.get("CUDA_VISIBLE_DEVICES")
         visible = None if variable is None else tuple(entry.strip() for entry in variable.rstrip(", ").split(","))
         if visible and visible[0].lower() in _HIDING:
@@ -78,7 +79,7 @@ class GpuGrant:
 
 
 def cuda_order() -> list[str]:
-    """Return the UUIDs of all devices as CUDA numbers them; empty when CUDA does not answer. Blocks."""
+    """Return the UUIDs of all devices in CUDA's order, or an empty list if the query fails. Blocks."""
     environment = {name: value for name, value in os.environ.items() if name != "CUDA_VISIBLE_DEVICES"}
     command = [sys.executable, "-I", "-c", _LIST_CUDA_DEVICES]
     try:
@@ -91,22 +92,22 @@ def cuda_order() -> list[str]:
 
 
 class GrantedGpus:
-    """A scanner that leaves out the GPUs which were not granted."""
+    """A scanner wrapper that reports only the GPUs that this node is allowed to use."""
 
     def __init__(self, scanner: Scanner, grant: GpuGrant, ask_cuda: Callable[[], list[str]] = cuda_order) -> None:
         self._scanner = scanner
         self._grant = grant
         self._ask_cuda = ask_cuda
-        # Both orders are kept once known: when a device fails, its index must not pass to somebody else's device.
+        # Both device orders are cached, so that the index of a failed device never shifts to another user's device.
         self._pci_order: list[str] = []
         self._cuda_order: list[str] = []
         self._logged: set[str] = set()
 
     def scan(self) -> Scan:
-        """Return the granted GPUs, and a faulty placeholder when the grant cannot be resolved. Blocks."""
+        """Return the allowed GPUs, plus a faulty placeholder GPU if the grant cannot be resolved. Blocks."""
         if self._grant.is_empty:
-            source = "the setting gpus" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
-            return Scan(absent=f"{source} grants this node no GPU")
+            source = "the gpus setting" if self._grant.setting == () else "CUDA_VISIBLE_DEVICES"
+            return Scan(absent=f"{source} excludes all GPUs on this node")
         scan = self._scanner.scan()
         if self._grant.setting is self._grant.visible is None or all(gpu.uuid == UNSEEN for gpu in scan.gpus):
             return scan
@@ -122,23 +123,23 @@ class GrantedGpus:
             scan,
             gpus=gpus + (unseen_gpu(fault) if fault else ()),
             readings={uuid: reading for uuid, reading in (scan.readings or {}).items() if uuid in granted},
-            absent=scan.absent if gpus else fault or "the setting gpus and CUDA_VISIBLE_DEVICES leave this node no GPU",
+            absent=scan.absent if gpus else fault or "the gpus setting and CUDA_VISIBLE_DEVICES exclude all GPUs",
         )
 
     def close(self) -> None:
         self._scanner.close()
 
     def _by_setting(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
-        """Return the UUIDs that the setting allows, and the fault for an entry that names no device."""
+        """Return the UUIDs that the `gpus` setting allows, and a fault message if an entry matches no device."""
         if self._grant.setting is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
         matches = {entry: _match(entry, scan, order) for entry in self._grant.setting}
         unknown = ", ".join(entry for entry, uuids in matches.items() if not uuids)
-        fault = f"grant: {unknown[:120]} in the setting gpus is no GPU here, or several; compare with nvidia-smi -L"
+        fault = f"grant: {unknown[:120]} in the gpus setting does not match exactly one GPU; check nvidia-smi -L"
         return set().union(*matches.values()), fault if unknown else ""
 
     def _by_variable(self, scan: Scan, order: Sequence[str]) -> tuple[set[str], str]:
-        """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and the fault when its indexes cannot be resolved."""
+        """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, and a fault message if its indexes cannot be resolved."""
         entries = self._grant.visible
         if entries is None:
             return {gpu.uuid for gpu in scan.gpus}, ""
@@ -151,7 +152,7 @@ class GrantedGpus:
             if not (uuids := _match(entry, scan, order)):
                 if entry not in self._logged:
                     self._logged.add(entry)
-                    detail = "CUDA_VISIBLE_DEVICES is read up to this entry, which names no GPU or several"
+                    detail = "ignoring CUDA_VISIBLE_DEVICES from this entry on: it does not match exactly one GPU"
                     log.warning("event=gpu_grant_invalid entry=%s detail=%s", entry, detail)
                 break
             allowed |= uuids
@@ -159,12 +160,12 @@ class GrantedGpus:
 
 
 def _differ(gpus: Sequence[Gpu]) -> bool:
-    """Return whether the devices are of several models. CUDA numbers equal ones in the order of the PCI bus."""
+    """Return whether the GPUs are of different models. CUDA numbers identical GPUs in PCI bus order."""
     return len({gpu.name.partition(" MIG ")[0] for gpu in gpus if gpu.name}) > 1
 
 
 def _match(entry: str, scan: Scan, order: Sequence[str]) -> set[str]:
-    """Return the UUIDs of the GPUs that an entry names; empty when it names no device or is ambiguous."""
+    """Return the UUIDs of the GPUs that an entry selects, or an empty set if it is unknown or ambiguous."""
     if _INDEX.fullmatch(entry):
         devices = set(order[int(entry) : int(entry) + 1])
     elif _UUID.fullmatch(entry):

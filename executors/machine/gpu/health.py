@@ -1,18 +1,19 @@
-"""Suspect GPUs, and GPU memory that programs outside the cluster use. Pure but for /proc.
+"""Detects suspect GPUs and measures the GPU memory used by programs outside the cluster. The only I/O is reading /proc.
 
-A suspect GPU is drained for a while, without the others of its node:
+A suspect GPU is drained temporarily, while the other GPUs of its node stay in service:
 
-    suspect for          when
-    an XID               at once, unless the GPU works on after it (`xids`)
-    slow clocks          the hardware slowed it down at several scans in a row
-    failures             jobs of several items in a row failed on it with CUDA errors, none succeeded in between, and
-                         the programs are not to blame (`devices_to_blame`)
+    cause           the GPU is drained
+    XID error       immediately, unless a GPU keeps working after that XID (see `xids`)
+    slow clocks     after hardware throttling in several consecutive scans
+    job failures    after jobs of several consecutive work items failed on it with CUDA errors, if no job succeeded
+                    in between and the programs are not at fault (see `devices_to_blame`)
 
-    memory in use = our jobs + foreign programs + what the driver assigns to no process
+A GPU's used memory consists of the cluster's jobs, external programs, and memory that the driver attributes to no
+process. While a job holds the GPU, unattributed memory counts as that job's, because NVML may list no processes in a
+container. Otherwise it counts as external if it exceeds the normal driver overhead.
 
-The last part belongs to our job while one has the GPU, since in a container NVML may show no process. Otherwise it is
-foreign, above what drivers keep for themselves. In a container NVML reports pids of the host, which cannot be looked
-up. There a program is foreign, until it ends, when it was on the GPU while no job of ours had it.
+In a container, NVML reports host PIDs, which cannot be looked up. A process that is seen on the GPU while no job holds
+the GPU is then treated as external until the process exits.
 """
 
 from __future__ import annotations
@@ -38,32 +39,32 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 from statemachine.types import Gpu
 
-#: scans in a row at which the hardware slowed a GPU down
+#: Number of consecutive scans with hardware throttling after which a GPU is suspect.
 SLOW_SCANS = 5
-#: different items in a row that failed on a GPU with CUDA errors
+#: Number of distinct work items that must fail consecutively with CUDA errors before a GPU can be suspect.
 FAILED_ITEMS = 3
-#: how many failures of one GPU are compared, with how many of the newest jobs of the cluster
+#: Maximum number of failures recorded per GPU, and of recent cluster jobs that they are compared with.
 MAX_FAILURES = 16
 MAX_JOBS = 5_000
-#: memory that may be in use although no program is (driver contexts)
+#: GPU memory that driver contexts may occupy even when no program is running.
 DRIVER_BYTES = 1 * GIB
-#: the kernel's fixed name of the initial pid namespace
+#: The kernel's fixed name for the initial PID namespace.
 INITIAL_PID_NAMESPACE = "pid:[4026531836]"
-#: steps in which values are reported: a value is sent again when it is more than half a step away
+#: Rounding steps for reported values. A value is reported again only when it moves by more than half a step.
 FOREIGN_STEP_BYTES = 1 * GIB
 BUSY_STEP_PERCENT = 25
 HEAT_STEP_C = 10
 
 
 class Doubt(NamedTuple):
-    """Why a GPU is suspect, and whether it stays out of service until somebody has looked after it."""
+    """The reason why a GPU is suspect, and whether the GPU stays drained until an operator lifts the drain."""
 
     reason: str
     until_lifted: bool = False
 
 
 class GpuFailure(NamedTuple):
-    """A job that failed with a CUDA error: its item, its template, and when it was assigned (cluster time)."""
+    """A job that failed with a CUDA error: its work item, its template, and when it was assigned (cluster time)."""
 
     work: str
     template: str
@@ -71,44 +72,46 @@ class GpuFailure(NamedTuple):
 
 
 def devices_to_blame(state: State, peer: str, failed: Mapping[str, Collection[GpuFailure]]) -> dict[str, str]:
-    """GPUs of a peer, rather than the programs, that are to blame for failures in a row; UUID to reason.
+    """Return the GPUs of a node that caused their consecutive job failures, as a mapping from UUID to reason.
 
-    since the first of these failures, on other GPUs         here              to blame
-    one of the programs succeeded or counted something       any               the device
-    one of them failed as well                               any               the programs
-    nothing is known                                         several programs  the device
-    nothing is known                                         one program       none yet
+    The decision depends on how the same programs have fared on other GPUs since the first failure:
+
+        result on other GPUs                       failed on this GPU   at fault
+        a program succeeded or reported progress   any programs         the GPU
+        a program also failed                      any programs         the programs
+        no results                                 several programs     the GPU
+        no results                                 one program          undecided
     """
     jobs = list(islice(reversed(state.jobs.values()), MAX_JOBS)) if failed else []
     blamed = {}
     for uuid, failures in failed.items():
         templates = {failure.template for failure in failures}
         since_ms = min(failure.granted_at_ms for failure in failures)
-        others = (job for job in jobs if job.gpus and (job.peer != peer or uuid not in job.gpus))
-        works, fails = _results_elsewhere(state, others, templates, since_ms)
-        if works or (not fails and len(templates) > 1):
+        other_gpu_jobs = (job for job in jobs if job.gpus and (job.peer != peer or uuid not in job.gpus))
+        worked_elsewhere, failed_elsewhere = _results_elsewhere(state, other_gpu_jobs, templates, since_ms)
+        if worked_elsewhere or (not failed_elsewhere and len(templates) > 1):
             items = ", ".join(failure.work for failure in failures)
-            blamed[uuid] = f"cuda: jobs of {len(failures)} items in a row failed on it, {items}"[:256]
+            blamed[uuid] = f"cuda: jobs of {len(failures)} consecutive work items failed on this GPU: {items}"[:256]
     return blamed
 
 
 def _results_elsewhere(
     state: State, jobs: Iterable[Job], templates: Collection[str], since_ms: int
 ) -> tuple[bool, bool]:
-    """Whether one of the programs worked, and whether one failed, in jobs assigned since then."""
-    works = fails = False
+    """Return whether any job with one of `templates` worked, and whether any failed, among jobs since `since_ms`."""
+    any_worked = any_failed = False
     for job in jobs:
         item = state.work.get(job.work) if job.granted_at_ms >= since_ms else None
         if item is None or item.spec.template not in templates:
             continue
         failed = job.actual is Actual.FAILED
-        works = works or job.actual is Actual.SUCCEEDED or (not failed and any(job.counts.values()))
-        fails = fails or (failed and job.error_class in ("cuda", "user"))
-    return works, fails
+        any_worked = any_worked or job.actual is Actual.SUCCEEDED or (not failed and any(job.counts.values()))
+        any_failed = any_failed or (failed and job.error_class in ("cuda", "user"))
+    return any_worked, any_failed
 
 
 class SuspectGpus:
-    """Collects what makes GPUs suspect. `doubts` has those to be drained, by UUID."""
+    """Collects evidence of GPU faults. `doubts` holds the GPUs that should be drained, by UUID."""
 
     def __init__(self) -> None:
         self.doubts: dict[str, Doubt] = {}
@@ -116,20 +119,20 @@ class SuspectGpus:
         self._failed: dict[str, dict[str, GpuFailure]] = {}
 
     def event(self, uuid: str, xid: int) -> None:
-        found = xids.advice(xid)
-        if found.drain is not DrainSpan.NONE and not (uuid in self.doubts and self.doubts[uuid].until_lifted):
-            reason = f"xid {xid}: the driver reported a critical error; NVIDIA says: {found.text}"
-            self.doubts[uuid] = Doubt(reason, found.drain is DrainSpan.UNTIL_LIFTED)
+        advice = xids.advice(xid)
+        if advice.drain is not DrainSpan.NONE and not (uuid in self.doubts and self.doubts[uuid].until_lifted):
+            reason = f"xid {xid}: the driver reported a critical error; NVIDIA recommends: {advice.text}"
+            self.doubts[uuid] = Doubt(reason, advice.drain is DrainSpan.UNTIL_LIFTED)
 
     def clocks(self, uuid: str, slowdown: str) -> None:
-        """Count one scan; `slowdown` is empty when nothing slows the GPU down."""
+        """Record the clock state from one scan. `slowdown` is empty if the GPU is not throttled."""
         self._slow[uuid] = self._slow.get(uuid, 0) + 1 if slowdown else 0
         if self._slow[uuid] >= SLOW_SCANS:
             self._slow[uuid] = 0
-            self.doubts.setdefault(uuid, Doubt(f"slow: {slowdown} at {SLOW_SCANS} scans in a row"))
+            self.doubts.setdefault(uuid, Doubt(f"slow: {slowdown} in {SLOW_SCANS} consecutive scans"))
 
     def ended(self, job: Job, template: str, *, succeeded: bool, over_cuda: bool) -> None:
-        """A job ended on its GPUs; `over_cuda`: it failed with a CUDA error other than lack of memory."""
+        """Record a job's outcome for its GPUs. `over_cuda` means a CUDA failure other than running out of memory."""
         for uuid in job.gpus:
             if succeeded:
                 self._failed.pop(uuid, None)
@@ -139,59 +142,59 @@ class SuspectGpus:
                     failures.setdefault(job.work, GpuFailure(job.work, template, job.granted_at_ms))
 
     def to_compare(self) -> dict[str, tuple[GpuFailure, ...]]:
-        """GPUs on which enough items failed in a row, for `devices_to_blame`."""
+        """Return the GPUs with enough consecutive failures to be checked by `devices_to_blame`."""
         return {u: tuple(items.values()) for u, items in self._failed.items() if len(items) >= FAILED_ITEMS}
 
     def blame(self, devices: Mapping[str, str]) -> None:
-        """Make GPUs suspect; their failures are not counted again."""
+        """Mark GPUs as suspect and clear their recorded failures, so that the failures are not counted again."""
         for uuid, reason in devices.items():
             self._failed.pop(uuid, None)
             self.doubts.setdefault(uuid, Doubt(reason))
 
     def drained(self, uuid: str) -> None:
-        """The cluster has drained the GPU, or does not know it any more."""
+        """Stop tracking a suspect GPU that the cluster has drained or no longer lists."""
         self.doubts.pop(uuid, None)
 
 
 @dataclass(frozen=True, slots=True)
 class Telemetry:
-    """One device in full, for /metrics."""
+    """All measurements of one GPU, for the /metrics endpoint."""
 
     gpu: Gpu
     reading: GpuReading | None
-    #: memory of programs outside the cluster
+    #: GPU memory used by programs outside the cluster.
     foreign_bytes: int
-    #: the memory of an ended job is not free yet
+    #: Whether the GPU memory of a finished job has yet to be released.
     settling: bool
-    #: memory by job, where that is known
+    #: GPU memory used by each job, where known.
     jobs: Mapping[str, int] = field(default_factory=dict)
 
 
 def foreign_memory(reading: GpuReading, is_ours: Callable[[int], bool], busy: bool) -> int:
-    """GPU memory that programs outside the cluster use. `busy`: a job of ours has the GPU."""
-    named = sum(used or 0 for _, used in reading.processes)
+    """Return the GPU memory used by programs outside the cluster. `busy` means that a cluster job holds the GPU."""
+    attributed = sum(used or 0 for _, used in reading.processes)
     foreign = sum(used or 0 for pid, used in reading.processes if not is_ours(pid))
-    unnamed = reading.used_bytes - named
-    if not busy and unnamed > DRIVER_BYTES:
-        foreign += unnamed
+    unattributed = reading.used_bytes - attributed
+    if not busy and unattributed > DRIVER_BYTES:
+        foreign += unattributed
     return foreign
 
 
 class ForeignPrograms:
-    """Foreign programs on each GPU, inside a container, by their pids on the host."""
+    """Tracks the host PIDs of external programs on each GPU when the node runs in a container."""
 
     def __init__(self) -> None:
         self._known: dict[str, frozenset[int]] = {}
 
     def seen(self, uuid: str, reading: GpuReading, busy: bool) -> frozenset[int]:
-        """The foreign programs of one scan. `busy`: a job of ours has the GPU, or has just ended."""
-        there = frozenset(pid for pid, _ in reading.processes)
-        self._known[uuid] = there & self._known.get(uuid, frozenset()) if busy else there
+        """Record a scan and return the external PIDs. `busy` means that a job holds the GPU or has just finished."""
+        current_pids = frozenset(pid for pid, _ in reading.processes)
+        self._known[uuid] = current_pids & self._known.get(uuid, frozenset()) if busy else current_pids
         return self._known[uuid]
 
 
 def in_container() -> bool:
-    """Whether this process has a pid namespace of its own."""
+    """Return whether this process runs in a separate PID namespace."""
     try:
         return Path("/proc/self/ns/pid").readlink().name != INITIAL_PID_NAMESPACE
     except OSError:
@@ -201,45 +204,48 @@ def in_container() -> bool:
 def memory_of_jobs(
     reading: GpuReading, foreign: int, holders: Collection[str], job_of: Callable[[int], str]
 ) -> dict[str, int]:
-    """GPU memory by job; empty where nobody can tell. `holders` are the jobs that have the GPU."""
-    found: Counter[str] = Counter()
+    """Return the GPU memory used by each job, or an empty dict if unknown. `holders` are the jobs that hold the GPU."""
+    bytes_by_job: Counter[str] = Counter()
     for pid, used in reading.processes:
         if used and (job := job_of(pid)):
-            found[job] += used
-    if not found and len(holders) == 1:
-        # Such as in a container: all that is no stranger's is its own.
+            bytes_by_job[job] += used
+    if not bytes_by_job and len(holders) == 1:
+        # No process could be mapped to a job, as in a container. Attribute all non-external memory to the only job.
         return {job: max(reading.used_bytes - foreign, 0) for job in holders}
-    return dict(found)
+    return dict(bytes_by_job)
 
 
 def job_of(pid: int, jobs_dir: Path) -> str:
-    """The job of a process: it or an ancestor has a job directory in `jobs_dir` in its environment; else empty."""
-    marks = tuple(f"{name}={jobs_dir}/".encode() for name in ("RINGRIFT_JOB_DIR", process_control.SHIM_VARIABLE))
+    """Return the ID of the job that a process belongs to, or an empty string.
+
+    The job is identified by a directory under `jobs_dir` in the environment of the process or one of its ancestors.
+    """
+    prefixes = tuple(f"{name}={jobs_dir}/".encode() for name in ("RINGRIFT_JOB_DIR", process_control.SHIM_VARIABLE))
     try:
         lineage = [pid, *(parent.pid for parent in psutil.Process(pid).parents())]
     except psutil.Error:
         return ""
-    for number in lineage:
+    for ancestor_pid in lineage:
         try:
-            environment = Path(f"/proc/{number}/environ").read_bytes()
+            environment = Path(f"/proc/{ancestor_pid}/environ").read_bytes()
         except OSError:
             continue
         for entry in environment.split(b"\0"):
-            if entry.startswith(marks):
+            if entry.startswith(prefixes):
                 folder = entry.partition(b"=")[2][len(os.fsencode(jobs_dir)) + 1 :].partition(b"/")[0]
                 return unquote(os.fsdecode(folder)).rpartition("-")[0]
     return ""
 
 
 def round_to_step(last: int, now: int, step: int, *, up: bool = True) -> int:
-    """The last reported value while `now` is within half a step of it, else the next step up (or down)."""
+    """Return `last` if `now` is within half a step of it, otherwise `now` rounded up or down to a whole `step`."""
     if abs(now - last) <= step // 2:
         return last
     return -(-now // step) * step if up else now // step * step
 
 
 def reported_gpu(gpu: Gpu, reading: GpuReading | None, foreign: int, before: Gpu | None) -> Gpu:
-    """A GPU as the cluster gets it; `before` is what it got last."""
+    """Return the GPU record to report to the cluster, with rounded measurements. `before` is the previous report."""
     last = before or Gpu(uuid=gpu.uuid)
     if reading is None:
         return gpu
