@@ -1,13 +1,13 @@
-"""Results of programs that write no result.json.
+"""Builds a result for programs that do not write a result.json.
 
-A result is put together from what the template names, and judged like a result.json:
+The result is assembled from these job template fields, and then validated like a result.json:
 
-    outputs   files that match a pattern, with a count of what is in them
-    summary   figures in the last line of output that matches a pattern
-    result    a command that prints the result as one JSON object, run when the program succeeded
+    outputs   files that match a glob pattern, with counts of their contents
+    summary   values from the last output line that matches a regular expression
+    result    a command that runs after the program succeeds and prints the result as one JSON object
 
-A file must exist, and each rule that counts must count something. Nothing counts twice: a file
-belongs to the first rule that it matches, and a count from files takes precedence over one from output.
+Each required output rule must match a file, and must yield a nonzero count if it defines one. Nothing is counted twice:
+a file belongs to the first rule that it matches, and a count from files overrides a count from printed output.
 """
 
 from __future__ import annotations
@@ -36,37 +36,37 @@ from statemachine.errors import UNDECODABLE
 from statemachine.schema.work import Work
 from statemachine.settings.templates import OutputRule, Template
 
-#: how long a result command may run
+#: Timeout for a template's result command.
 RESULT_S = 60.0
-#: how long the summary is searched for in the output
+#: Time limit for searching a job's output for the summary line.
 SUMMARY_S = 10.0
 LAST_LINES = 20
 MAX_OUTPUTS = 1024
-#: files of one rule that are listed: enough to know that there are too many
+#: Maximum number of files listed per rule. It is high enough to detect that `MAX_OUTPUTS` is exceeded.
 MAX_LISTED = 4 * MAX_OUTPUTS
-#: characters of an output's path (a bound of `types.Short`)
+#: Maximum length of an output's path, which is the limit of `types.Short`.
 MAX_NAME_CHARS = 256
-#: directories beside out/ in which a rule may look
+#: Subdirectories of the job directory, other than out/, in which an output rule may match files.
 OTHER_DIRS = ("tree", "home")
-#: characters of a line that an error quotes
+#: Maximum number of characters of a line that an error message quotes.
 MAX_QUOTED = 200
-#: endings of the files that SQLite keeps beside a database
+#: Suffixes of the auxiliary files that SQLite creates next to a database.
 _SQLITE_FILES = ("-wal", "-shm", "-journal")
 
 
 class NoResult(Exception):  # noqa: N818
-    """Why a job has no result, in a sentence."""
+    """A job produced no usable result. The message gives the reason."""
 
 
 def collects_result(template: Template) -> bool:
-    """Whether the template says where a result is found without a result.json."""
+    """Return whether the template defines how to collect a result without a result.json."""
     return bool(template.outputs or template.summary or template.result)
 
 
 def end_leftovers(folder: Path, boot_id: str) -> None:
-    """Kill what the shim of an ended job left behind; blocks."""
-    ended = shim_client.exit_record(folder)
-    if ended is None or ended.error:
+    """Kill any processes that the shim of a finished job left running. Blocks."""
+    exit_record = shim_client.exit_record(folder)
+    if exit_record is None or exit_record.error:
         process_control.end_leftovers(folder, boot_id)
 
 
@@ -79,21 +79,27 @@ def judge_job(
     *,
     notice: bool = False,
 ) -> Success | Failure:
-    """Judge an ended job by its directory; blocks. `run_command` runs the result command of its template."""
-    ended = shim_client.exit_record(folder.path)
-    if ended is None and not stop_cause and (trace := logs.last_lines(folder.path, "shim", LAST_LINES).strip()):
-        return Failure("infrastructure", error_summary.summarize("its shim failed", trace))  # such as on a full disk
-    result, absent = folder.result(), outcome.NO_RESULT
-    if result is None and ended is not None and collects_result(template):
+    """Determine a finished job's outcome from its directory. Blocks.
+
+    `run_command` runs the template's result command.
+    """
+    exit_record = shim_client.exit_record(folder.path)
+    if exit_record is None and not stop_cause and (trace := logs.last_lines(folder.path, "shim", LAST_LINES).strip()):
+        # The shim can fail on a full disk, for example.
+        return Failure("infrastructure", error_summary.summarize("the job's shim process failed", trace))
+    result, no_result_error = folder.result(), outcome.NO_RESULT
+    if result is None and exit_record is not None and collects_result(template):
         try:
-            needed = summary.needed(work.spec, template)
-            result = collect_result(folder.path, template, ended, stop_cause, run_command, needed)
+            required_counts = summary.needed(work.spec, template)
+            result = collect_result(folder.path, template, exit_record, stop_cause, run_command, required_counts)
         except NoResult as error:
-            absent = str(error)
-    errors = logs.last_output(folder.path, LAST_LINES)
-    printed = logs.last_lines(folder.path, "stdout", LAST_LINES)
-    absent = error_summary.summarize(absent, errors)
-    return outcome.judge(ended, result, work, template, stop_cause, errors, absent, printed, notice)
+            no_result_error = str(error)
+    last_output = logs.last_output(folder.path, LAST_LINES)
+    stdout_tail = logs.last_lines(folder.path, "stdout", LAST_LINES)
+    no_result_error = error_summary.summarize(no_result_error, last_output)
+    return outcome.judge(
+        exit_record, result, work, template, stop_cause, last_output, no_result_error, stdout_tail, notice
+    )
 
 
 def collect_result(
@@ -104,167 +110,174 @@ def collect_result(
     run_command: Callable[[], bytes],
     needed: Collection[str] = (),
 ) -> bytes | None:
-    """The bytes of a result.json made from what the program left; None when nothing of it may count. Blocks.
+    """Build the contents of a result.json from the program's files and output. Blocks. Raises NoResult.
 
-    `needed` are the counts without which a result of the item is refused. Raises NoResult.
+    Return None if the way the program exited rules out a result. `needed` lists the counts that the work item requires.
     """
     if not outcome.may_have_result(ended, template, stop_cause):
         return None
     stopped = outcome.was_stopped(ended, stop_cause)
-    whole = outcome.has_succeeded(ended, template) and not stopped
+    completed = outcome.has_succeeded(ended, template) and not stopped
     try:
-        result = _printed_result(template.result[0], run_command()) if whole and template.result else ResultFile()
-        printed, line = _last_match(folder, template)
-        result = _add_files(folder, template.outputs, _with_summary(result, printed), whole)
+        result = _printed_result(template.result[0], run_command()) if completed and template.result else ResultFile()
+        summary_values, line = _last_match(folder, template)
+        result = _add_files(folder, template.outputs, _with_summary(result, summary_values), completed)
     except OSError as error:
-        raise NoResult(f"what it left could not be read: {error}") from error
-    if whole and (wrong := _misread(printed, result, needed)):
-        change = "change the pattern `summary` of its template, or what the program prints"
-        raise NoResult(f"{wrong}, in the line {line[:MAX_QUOTED]!r}; {change}")
-    # Zero may be what was measured; a program that was stopped at zero has made nothing.
-    measured = whole and (result.counts or result.metrics)
+        raise NoResult(f"cannot read the job's output: {error}") from error
+    if completed and (problem := _misread(summary_values, result, needed)):
+        remedy = "change the template's `summary` pattern or the program's output"
+        raise NoResult(f"{problem}, in the line {line[:MAX_QUOTED]!r}; {remedy}")
+    # A count of zero is a valid measurement from a completed program, but means no result from a stopped program.
+    measured = completed and (result.counts or result.metrics)
     if not (result.outputs or any(result.counts.values()) or measured):
         raise NoResult(_what_is_missing(template))
     return msgspec.json.encode(msgspec.structs.replace(result, stopped=stopped))
 
 
 def _what_is_missing(template: Template) -> str:
-    looked = [f"files {rule.glob!r}" for rule in template.outputs]
+    expected = [f"files matching {rule.glob!r}" for rule in template.outputs]
     if template.summary:
-        looked.append(f"a line that fits {template.summary!r}")
+        expected.append(f"a line matching {template.summary!r}")
     if template.result:
-        looked.append("what its result command prints")
-    return f"it ended and left nothing that counts; its template looks for {', '.join(looked)}"
+        expected.append("output from the result command")
+    return f"the program exited without producing a result; the template expects {', '.join(expected)}"
 
 
-def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, whole: bool) -> ResultFile:
+def _add_files(folder: Path, rules: tuple[OutputRule, ...], result: ResultFile, completed: bool) -> ResultFile:
     counts: Counter[str] = Counter()
     outputs = list(result.outputs)
-    games: set[bytes] = set()
-    for rule, files in match_files(folder, rules if whole else tuple(rule for rule in rules if rule.partial)):
-        found = _by_rule(folder, rule, files, whole, games)
-        total = sum(output.counts.get(rule.unit, 0) for output in found)
-        for output in found:
+    seen_games: set[bytes] = set()
+    for rule, files in match_files(folder, rules if completed else tuple(rule for rule in rules if rule.partial)):
+        rule_outputs = _by_rule(folder, rule, files, completed, seen_games)
+        total = sum(output.counts.get(rule.unit, 0) for output in rule_outputs)
+        for output in rule_outputs:
             counts.update({name: n for name, n in output.counts.items() if name != rule.unit})
-        if whole and not rule.optional and not found:
-            raise NoResult(f"it left no file {rule.glob!r}, which its template says it makes")
-        if whole and not rule.optional and rule.unit and not total:
-            raise NoResult(f"it left {len(found)} files {rule.glob!r} with no {rule.unit} in them")
+        if completed and not rule.optional and not rule_outputs:
+            raise NoResult(f"the program produced no file matching {rule.glob!r}, which the template requires")
+        if completed and not rule.optional and rule.unit and not total:
+            raise NoResult(
+                f"the output files matching {rule.glob!r} contain no {rule.unit} (files: {len(rule_outputs)})"
+            )
         if total:
             counts[rule.unit] += total
-        # Files that contain nothing are not published.
-        outputs += [output for output in found if not rule.unit or rule.unit in output.counts]
+        # Files with a count of zero are not published.
+        outputs += [output for output in rule_outputs if not rule.unit or rule.unit in output.counts]
     if len(outputs) > MAX_OUTPUTS:
-        most = f"at most {MAX_OUTPUTS} are taken; have it write larger ones, or pack them at its end"
-        raise NoResult(f"it left {len(outputs)} files or more that fit its template, {most}")
-    named = {duplicates.MOVES: hashlib.sha256(b"".join(sorted(games))).hexdigest()} if games else {}
+        remedy = "make the program write fewer, larger files or archive them before it exits"
+        raise NoResult(f"too many output files: at least {len(outputs)}, but the limit is {MAX_OUTPUTS}; {remedy}")
+    moves_metric = {duplicates.MOVES: hashlib.sha256(b"".join(sorted(seen_games))).hexdigest()} if seen_games else {}
     return msgspec.structs.replace(
-        result, counts=result.counts | counts, metrics=result.metrics | named, outputs=tuple(outputs)
+        result, counts=result.counts | counts, metrics=result.metrics | moves_metric, outputs=tuple(outputs)
     )
 
 
-def _by_rule(folder: Path, rule: OutputRule, files: list[Path], whole: bool, games: set[bytes]) -> list[ResultOutput]:
-    """What a rule finds. `games` are those that were found before, by their moves; these are added."""
-    made = []
+def _by_rule(
+    folder: Path, rule: OutputRule, files: list[Path], completed: bool, seen_games: set[bytes]
+) -> list[ResultOutput]:
+    """Count the files that a rule matched, move them into out/, and return them as outputs.
+
+    `seen_games` identifies the games found so far by their moves, and is updated with the games in these files.
+    """
+    outputs = []
     for path in files:
-        if wrong := _unfit_name(str(_below_out(folder, path))):
-            if whole:
-                raise NoResult(f"its file {path.name!a} cannot be published: {wrong}; choose another name")
+        if problem := _unfit_name(str(_below_out(folder, path))):
+            if completed:
+                raise NoResult(f"cannot publish output file {path.name!a}: {problem}; choose another name")
             continue
         counts = {}
         if rule.count or rule.counts:
-            if rule.count == "lines" and not whole:
+            if rule.count == "lines" and not completed:
                 cut_torn_line(path)
             try:
-                counts = {name: count(path, how) for name, how in rule.counts.items()}
-                counted = count(path, rule.count) if rule.count else 0
-                if rule.distinct and whole:
-                    counted -= _copies(path, rule.distinct, games)
-                if counted > 0:
-                    counts[rule.unit] = counted
+                counts = {name: count(path, method) for name, method in rule.counts.items()}
+                unit_count = count(path, rule.count) if rule.count else 0
+                if rule.distinct and completed:
+                    unit_count -= _copies(path, rule.distinct, seen_games)
+                if unit_count > 0:
+                    counts[rule.unit] = unit_count
             except Uncountable as error:
-                if whole:
-                    raise NoResult(f"its file {path.name} cannot be counted: {error}") from error
-                continue  # incomplete, since its program was stopped; others may be complete
+                if completed:
+                    raise NoResult(f"cannot count the contents of output file {path.name}: {error}") from error
+                continue  # The stopped program left this file incomplete. Other files may be complete.
         elif path.stat().st_size == 0:
             continue
-        made.append(ResultOutput(_move_to_out(folder, path), rule.kind, counts))
-    return made
+        outputs.append(ResultOutput(_move_to_out(folder, path), rule.kind, counts))
+    return outputs
 
 
-def _copies(path: Path, where: str, games: set[bytes]) -> int:
-    """How many games of a file were found before, in it or in others. Raises Uncountable."""
-    copies = 0
+def _copies(path: Path, moves_location: str, seen_games: set[bytes]) -> int:
+    """Return how many games in a file duplicate earlier games from this or other files. Raises Uncountable."""
+    duplicate_count = 0
     try:
-        for game in duplicates.games_of(path, where):
-            copies += game in games
-            games.add(game)
+        for game in duplicates.games_of(path, moves_location):
+            duplicate_count += game in seen_games
+            seen_games.add(game)
     except (ValueError, KeyError, TypeError, sqlite3.Error) as error:
-        raise Uncountable(f"it has no moves at {where!r}: {error}") from error
-    return copies
+        raise Uncountable(f"cannot read moves at {moves_location!r}: {error}") from error
+    return duplicate_count
 
 
 def match_files(folder: Path, rules: tuple[OutputRule, ...]) -> list[tuple[OutputRule, list[Path]]]:
-    """Each rule with its files. A file belongs to the first rule that it matches."""
-    taken: set[Path] = set()
-    found = []
+    """Pair each rule with the files that it matches. A file belongs only to the first rule that it matches."""
+    matched_paths: set[Path] = set()
+    matches = []
     for rule in rules:
-        files = [path for path in _matches(folder, rule) if path not in taken]
-        taken.update(files)
-        found.append((rule, files))
-    return found
+        files = [path for path in _matches(folder, rule) if path not in matched_paths]
+        matched_paths.update(files)
+        matches.append((rule, files))
+    return matches
 
 
 def _matches(folder: Path, rule: OutputRule) -> list[Path]:
-    """Regular files that match a rule, without those that a link leads to outside the job directory."""
+    """Return the regular files that match a rule, excluding symbolic links and paths outside the job directory."""
     root = folder if rule.glob.split("/")[0] in OTHER_DIRS else folder / "out"
-    inside = folder.resolve()
+    job_root = folder.resolve()
     return [
         path
         for path in sorted(islice(root.glob(rule.glob), MAX_LISTED))
         if path.is_file()
         and not path.is_symlink()
         and not path.name.endswith(_SQLITE_FILES)
-        and path.resolve().is_relative_to(inside)
+        and path.resolve().is_relative_to(job_root)
     ]
 
 
 def _below_out(folder: Path, path: Path) -> Path:
-    """The path below out/ at which a file is published."""
+    """Return the path, relative to out/, under which a file is published."""
     out = folder / "out"
     return path.relative_to(out if path.is_relative_to(out) else folder)
 
 
 def _unfit_name(name: str) -> str:
-    """Why a path cannot be an output's in the log; empty when it can."""
+    """Return why a path cannot be recorded as an output name in the Raft log, or an empty string if it can."""
     if len(name) > MAX_NAME_CHARS:
-        return f"its path has {len(name)} characters, {MAX_NAME_CHARS} are taken"
+        return f"the path has {len(name)} characters, but the limit is {MAX_NAME_CHARS}"
     try:
         name.encode()
     except UnicodeEncodeError:
-        return "its path is no UTF-8 text"
+        return "the path is not valid UTF-8"
     return ""
 
 
 def _move_to_out(folder: Path, path: Path) -> str:
-    """Move a file to out/ if it is elsewhere; returns its path below out/."""
-    below = _below_out(folder, path)
-    target = folder / "out" / below
+    """Move a file into out/ unless it is already there, and return its path relative to out/."""
+    relative_path = _below_out(folder, path)
+    target = folder / "out" / relative_path
     if path != target:
         target.parent.mkdir(parents=True, exist_ok=True)
         path.replace(target)
-    return str(below)
+    return str(relative_path)
 
 
 def _last_match(folder: Path, template: Template) -> tuple[Figures, str]:
-    """The figures in the last line that fits the pattern `summary`, and that line."""
+    """Return the values from the last output line that matches the `summary` pattern, and the line itself."""
     if template.summary:
         pattern = regex.compile(template.summary)
         for stream in ("stdout", "stderr"):
             lines = output_patterns.lines(pattern, logs.tail_file(folder, stream, 100_000))
-            if found := output_patterns.newest(pattern, lines, SUMMARY_S):
-                groups = {name: text for name, text in found.groupdict().items() if text is not None}
-                return summary.figures(groups, template.require_counts), found.string
+            if match := output_patterns.newest(pattern, lines, SUMMARY_S):
+                groups = {name: text for name, text in match.groupdict().items() if text is not None}
+                return summary.figures(groups, template.require_counts), match.string
     return Figures({}, {}), ""
 
 
@@ -274,17 +287,17 @@ def _with_summary(result: ResultFile, printed: Figures) -> ResultFile:
     )
 
 
-def _misread(printed: Figures, result: ResultFile, needed: Collection[str]) -> str:
-    """What is wrong with the figures of a summary, given the whole result; empty when nothing is."""
+def _misread(summary_values: Figures, result: ResultFile, needed: Collection[str]) -> str:
+    """Return an error message if the summary line's values are invalid for this result, or an empty string."""
     for name in sorted(needed):
-        if name in printed.metrics and name not in result.counts and not result.tally:
-            return f"its {name} are {printed.metrics[name]!r}, which is no whole number"
-    wrong = summary.contradiction(printed.counts)
-    return f"it counted {wrong}" if wrong else ""
+        if name in summary_values.metrics and name not in result.counts and not result.tally:
+            return f"the {name} count {summary_values.metrics[name]!r} is not a whole number"
+    contradiction = summary.contradiction(summary_values.counts)
+    return f"inconsistent counts: {contradiction}" if contradiction else ""
 
 
 def run_result_command(folder: Path, argv: tuple[str, ...]) -> bytes:
-    """Run the result command of the template and return what it prints; blocks. Raises NoResult."""
+    """Run the template's result command and return its output. Blocks. Raises NoResult."""
     try:
         return process_control.run_result_command(folder, argv, RESULT_S, MAX_RESULT_BYTES)
     except process_control.ResultCommandError as error:
@@ -297,4 +310,4 @@ def _printed_result(program: str, printed: bytes) -> ResultFile:
             return outcome.decode_result(text)
         except UNDECODABLE as error:
             problem = str(error)
-    raise NoResult(f"its result command {program} printed no result: {problem}")
+    raise NoResult(f"the result command {program} did not print a valid result: {problem}")

@@ -1,19 +1,20 @@
-"""Judges an ended job: exit status, result.json and the template's requirements become a success or a failure. Pure.
+"""Classifies a finished job as a success or a failure from its exit status, result.json and template. No I/O.
 
-exit 0 (or the exit code of a verdict) and a valid result     Success
-told to stop, and a valid result                              Success(stopped=True)
-anything else                                                 Failure(error_class, text)
+condition                                                    outcome
+exit code 0 (or one mapped to `verdict`), valid result       Success
+stopped on request, valid result                             Success(stopped=True)
+anything else                                                Failure(error_class, text)
 
-class            when
-user             the program refused its arguments, crashed, ended itself, misused CUDA, or does not exist
-infrastructure   its shim was killed or could not start it, or its output says that the machine failed
-oom              memory ran out, on the host or on a GPU
+error class      cause
+user             the program rejected its arguments, crashed, killed itself, misused CUDA, or does not exist
+infrastructure   the shim was killed or could not start the program, or the output shows a machine failure
+oom              the host or a GPU ran out of memory
 cuda             the GPU, its driver or its libraries failed
-preempted        it was ended by a signal while the provider takes the machine away
-timeout          it ran longer than it may
-no_output        it succeeded by its exit code, without a valid result
-lost             it had started, and no process of it is on this node any more
-stopped          it was told to stop and left no valid result
+preempted        a signal terminated the program while the provider was preempting the machine
+timeout          the job exceeded its time limit
+no_output        the exit code indicates success, but there is no valid result
+lost             the job had started, but none of its processes exists on this node any more
+stopped          the job was asked to stop and produced no valid result
 """
 
 from __future__ import annotations
@@ -46,21 +47,23 @@ from statemachine.types import Count, Counts, Id, MatchResult, Short, Tally
 
 MAX_METRICS = 128
 MAX_ERROR_CHARS = 4000
-#: the exit code of a workload that ended because of SIGTERM
+#: The exit code of a workload that exits because of SIGTERM.
 TERMINATED = 128 + signal.SIGTERM
-#: explains an end by a signal that the cluster did not send
-UNKNOWN_SENDER = ", which the cluster did not send; the program may have (a script's `kill 0` ends the script as well)"
+#: Appended to the error when the program was terminated by a signal that the cluster did not send.
+UNKNOWN_SENDER = (
+    "; the cluster did not send this signal, but the program may have (`kill 0` in a script also kills the script)"
+)
 NO_RESULT = (
-    "it exited with 0 and left no result.json; a program writes one before it ends, or `summary` in its template finds "
-    "the result in what it prints"
+    "the program exited with code 0 but wrote no result.json; write one before exiting, or set `summary` in the "
+    "template to read the result from the program's output"
 )
-#: what to do after memory ran out; it stands below the output, since lists show only the beginning of an error
+#: Advice for out-of-memory failures. It follows the program's output, because lists show only the start of an error.
 MORE_MEMORY = (
-    "Let it take less memory, such as with a smaller batch, or say in its `needs` how much it takes (`ram_bytes`, of a "
-    "GPU `vram_bytes`): then it starts only where that is free."
+    "Reduce memory use, for example with a smaller batch size, or declare the requirement in `needs` (`ram_bytes`, or "
+    "`vram_bytes` for GPU memory) so that the job starts only where that much memory is free."
 )
-#: what an evaluation has to say
-COUNT_BOTH = "have `summary`, `outputs` or its result.json name `wins` and `losses`, or `wins` and `games`"
+#: Advice for an evaluation job that reports too few counts to compute a score.
+COUNT_BOTH = "report `wins` and `losses`, or `wins` and `games`, through `summary`, `outputs` or result.json"
 
 _OOM = re.compile(
     r"OutOfMemoryError|MemoryError\b|can't allocate memory|Cannot allocate memory|bad_alloc"
@@ -68,13 +71,13 @@ _OOM = re.compile(
     r"|cudaErrorMemoryAllocation|CUDA_ERROR_OUT_OF_MEMORY|\bCU[A-Z]+_(?:STATUS_)?ALLOC_FAILED"
     r"|memory allocation of \d+ bytes failed|JavaScript heap out of memory"  # Rust, Node.js
 )
-#: what NVIDIA documents as a fault of the device or its link; it takes precedence over other errors
+#: Errors that NVIDIA documents as faults of the device or its link. They take precedence over other CUDA errors.
 _DEVICE = re.compile(
     r"uncorrectable (?:ECC|NVLink) error|cudaError(?:ECC|Nvlink)Uncorrectable|CUDA_ERROR_(?:ECC|NVLINK)_UNCORRECTABLE"
     r"|GPU is lost|fallen off the bus"
 )
-#: What NVIDIA documents as a fault of the CUDA kernel or of the call, which would fail on any device.
-#: "device-side assert" alone does not count, since PyTorch prints advice about such asserts after every CUDA error.
+#: Errors that NVIDIA documents as bugs in the CUDA kernel or API call, which would occur on any device. The pattern
+#: requires "triggered" after "device-side assert", because PyTorch mentions such asserts after every CUDA error.
 _MISUSE = re.compile(
     r"device-side assert triggered|an illegal memory access was encountered|an illegal instruction was encountered"
     r"|misaligned address|unspecified launch failure|the launch timed out and was terminated|hardware stack error"
@@ -91,22 +94,23 @@ _CUDA = re.compile(
     r"CUDA (?:error|driver)|(?i:CUDA failure)|cudaError[A-Z]|CUDA_ERROR_|cuDNN error|\bCU[A-Z]+_STATUS_|NCCL error"
     r"|no CUDA-capable device"
 )
-#: signals that a program causes by a fault of its own; others are sent, by the program itself or by another one
+#: Signals that result from a fault in the program. Other signals are sent explicitly, by the program or another
+#: process.
 _CRASHES = frozenset(
     {
         signal.SIGSEGV, signal.SIGABRT, signal.SIGFPE, signal.SIGILL, signal.SIGBUS, signal.SIGSYS, signal.SIGTRAP,
         signal.SIGPIPE, signal.SIGALRM, signal.SIGXCPU, signal.SIGXFSZ,
     }
 )  # fmt: skip
-#: signals that an exit code of 128 + their number stands for
+#: Signals that are recognized in an exit code of 128 + the signal number.
 _PASSED_ON = _CRASHES | {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGKILL, signal.SIGTERM}
-#: errors of a start that will always fail: the template names what does not exist or is no program
+#: Launch errors that a retry cannot fix, such as a template command that does not exist or is not executable.
 _NO_PROGRAM = re.compile(rf"\[Errno ({errno.ENOENT}|{errno.EACCES}|{errno.ENOEXEC}|{errno.ENOTDIR}|{errno.E2BIG})\]")
 _INFRASTRUCTURE = re.compile(r"No space left on device|Input/output error|Stale file handle|Disk quota exceeded")
 
 
 class ResultOutput(Struct, frozen=True, forbid_unknown_fields=True):
-    """A file below out/ that the job wants to publish."""
+    """A file under out/ that the job wants to publish."""
 
     path: Annotated[str, Meta(min_length=1, max_length=256)]
     kind: Id
@@ -114,7 +118,7 @@ class ResultOutput(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ResultFile(Struct, frozen=True):
-    """result.json. Other fields are allowed and ignored."""
+    """The contents of result.json. Unknown fields are ignored."""
 
     counts: Counts = {}
     metrics: Annotated[dict[Short, str | int | float | bool | None], Meta(max_length=MAX_METRICS)] = {}
@@ -124,13 +128,14 @@ class ResultFile(Struct, frozen=True):
     histogram: Annotated[tuple[Count, ...], Meta(max_length=65)] = ()
 
 
-#: made at import: threads that use a type for the first time at once crash the process (see `prepare_decoders`)
+#: Created at import, because the process crashes if threads first use a msgspec type concurrently (see
+#: `prepare_decoders`).
 decode_result = lenient_json.decoder(ResultFile)
 
 
 @dataclass(frozen=True, slots=True)
 class Success:
-    """A valid result, to be published when its outputs are in the store."""
+    """A valid job result, which is published once its output files are in the artifact store."""
 
     counts: dict[str, int]
     metrics: dict[str, str]
@@ -147,7 +152,7 @@ class Failure:
     exit_code: int = 0
 
     def command(self, job: Job, at_ms: int) -> FailJob:
-        error = self.error[:MAX_ERROR_CHARS] or "it failed without a word"
+        error = self.error[:MAX_ERROR_CHARS] or "the job failed without an error message"
         return FailJob(job.job, job.fence, self.error_class, error, self.exit_code, at_ms)
 
 
@@ -162,53 +167,58 @@ def judge(
     stdout: str = "",
     notice: bool = False,
 ) -> Success | Failure:
-    """Decide what an ended job reports.
+    """Determine the outcome of a finished job.
 
-    `ended` is None when its shim left no record. `stop_cause` is why the agent ended it: empty, `asked` or `timeout`.
-    `stderr` has its last lines; those of `stdout` count when `stderr` blames only the program. `absent` is the error
-    when there is no result. `notice`: the provider takes the machine away.
+    `ended` is None if the shim wrote no exit record. `stop_cause` is why the agent stopped the job: `asked`, `timeout`,
+    or empty if it did not. `stderr` and `stdout` hold the last lines of output, and `stdout` is examined only if
+    `stderr` indicates a `user` error. `absent` is the error message for a missing result. `notice` means that the
+    provider is preempting the machine.
     """
     code = exit_code_of(ended) if ended else 0
     if stop_cause == "timeout":
-        return Failure("timeout", summarize("it ran longer than its limit and was stopped", stderr), code)
+        return Failure("timeout", summarize("the job exceeded its time limit and was stopped", stderr), code)
     if ended is None:
         if stop_cause:
-            return Failure("stopped", "it was told to stop; its shim was killed and left no exit code")
-        return Failure("infrastructure", "its shim was killed by another program, and its processes were ended with it")
+            return Failure("stopped", "the job was asked to stop; its shim was killed before recording an exit code")
+        return Failure("infrastructure", "another process killed the job's shim, so the job was terminated")
     succeeded = has_succeeded(ended, template)
     failure = _failed(ended, template, stderr, notice)
     if failure.error_class == "user" and stdout:
-        # Some programs print the machine's error there, and only warnings of libraries on stderr.
-        failure = min(failure, _failed(ended, template, stdout, notice), key=lambda one: one.error_class == "user")
-    asked = was_stopped(ended, stop_cause)
-    if succeeded or (result is not None and (asked or code == TERMINATED)):
-        checked = _checked(result, work, template, code, absent, whole=succeeded and not asked)
+        # Some programs print hardware errors to stdout, and only library warnings to stderr.
+        failure = min(
+            failure, _failed(ended, template, stdout, notice), key=lambda candidate: candidate.error_class == "user"
+        )
+    stopped = was_stopped(ended, stop_cause)
+    if succeeded or (result is not None and (stopped or code == TERMINATED)):
+        checked = _checked(result, work, template, code, absent, whole=succeeded and not stopped)
         if isinstance(checked, Success):
-            # It was stopped, so its result is partial.
+            # A program that was stopped has only a partial result.
             return checked if succeeded else replace(checked, stopped=True)
-        if not asked:
+        if not stopped:
             return checked if succeeded else failure
-    if asked:
+    if stopped:
         if ended.cause == "lease" and not stop_cause:
-            return Failure("infrastructure", "its lease was over before the cluster could be reached again", code)
-        return Failure("stopped", summarize(f"it was told to stop; {_how(ended)}", stderr), code)
+            return Failure("infrastructure", "the job's lease expired while the cluster was unreachable", code)
+        return Failure("stopped", summarize(f"the job was asked to stop; {_how(ended)}", stderr), code)
     return failure
 
 
 def class_of_signal(number: int, *, notice: bool, out_of_memory: bool) -> str:
-    """The error class of a program that neither the agent nor the shim ended.
+    """Return the error class for a program that neither the agent nor the shim stopped.
 
-    `number` is the signal that ended it, or that its exit code stands for (143 is SIGTERM); 0 for any other exit code.
-    `notice`: the provider takes the machine away. `out_of_memory`: the kernel killed for memory meanwhile.
+    `number` is the signal that terminated the program or that its exit code encodes (143 is SIGTERM), or 0 for any
+    other exit code. `notice` means that the provider is preempting the machine. `out_of_memory` means that the kernel's
+    OOM killer ran during the job.
 
-    signal                        out of memory   notice   class
-    SIGKILL                       yes             any      oom
-    a crash (SIGSEGV, ...), 0     any             any      user
-    any other                     no              yes      preempted
-    any other                     no              no       user
+        signal                        out of memory   notice   class
+        SIGKILL                       yes             any      oom
+        a crash (SIGSEGV, ...), 0     any             any      user
+        any other                     no              yes      preempted
+        any other                     no              no       user
 
-    Without a notice the sender is most often the program: `kill 0` at the end of a script ends the script. As `user`
-    the failure uses up an attempt of the item and is compared over the nodes.
+    Without a preemption notice, the sender is usually the program itself: `kill 0` at the end of a script also kills
+    the script. A `user` failure counts against the work item's attempts and is compared with its failures on other
+    nodes.
     """
     if number == signal.SIGKILL and out_of_memory:
         return "oom"
@@ -216,107 +226,107 @@ def class_of_signal(number: int, *, notice: bool, out_of_memory: bool) -> str:
 
 
 def is_below_out(path: str) -> bool:
-    """Whether an output's path stays below out/."""
+    """Return whether an output's path stays inside out/."""
     pure = PurePosixPath(path)
     return not pure.is_absolute() and ".." not in pure.parts and str(pure) not in ("", ".")
 
 
 def exit_code_of(ended: ExitRecord) -> int:
-    """The exit code, or 128 + the signal."""
+    """Return the exit code, or 128 + the signal number if a signal terminated the program."""
     return ended.code or (128 + ended.signal if ended.signal else 0)
 
 
 def fails_over_cuda(error_class: str, error: str) -> bool:
-    """Whether a failure may be the fault of its GPU: on a bad device correct CUDA code fails as if misused."""
+    """Return whether the GPU may have caused a failure. On a faulty GPU, correct code can raise CUDA usage errors."""
     return error_class == "cuda" or (error_class == "user" and _MISUSE.search(error) is not None)
 
 
 def signal_of(ended: ExitRecord) -> int:
-    """The signal that ended a program, or that its exit code stands for; 0 when there was none."""
-    passed_on = ended.code - 128
-    return ended.signal or (passed_on if passed_on in _PASSED_ON else 0)
+    """Return the signal that terminated a program or that its exit code encodes, or 0 if there is none."""
+    encoded_signal = ended.code - 128
+    return ended.signal or (encoded_signal if encoded_signal in _PASSED_ON else 0)
 
 
 def has_succeeded(ended: ExitRecord, template: Template) -> bool:
-    """Whether the program exited with 0, or with the exit code of a verdict."""
+    """Return whether the program exited with code 0, or with a code that the template maps to `verdict`."""
     return ended.signal == 0 and (ended.code == 0 or template.exit_codes.get(ended.code) == "verdict")
 
 
 def was_stopped(ended: ExitRecord, stop_cause: str) -> bool:
-    """Whether the agent or the shim ended the program."""
+    """Return whether the agent or the shim stopped the program."""
     return bool(stop_cause) or ended.cause in ("stop", "kill", "lease")
 
 
 def may_have_result(ended: ExitRecord, template: Template, stop_cause: str) -> bool:
-    """Whether a result of a program that ended like this may count."""
+    """Return whether the way the program exited allows its result to be accepted."""
     return has_succeeded(ended, template) or was_stopped(ended, stop_cause) or exit_code_of(ended) == TERMINATED
 
 
 def _checked(
     result: bytes | None, work: Work, template: Template, exit_code: int, absent: str, *, whole: bool
 ) -> Success | Failure:
-    def nothing(text: str) -> Failure:
+    def no_output(text: str) -> Failure:
         return Failure("no_output", text, exit_code)
 
     if result is None:
-        return nothing(absent)
+        return no_output(absent)
     if len(result) > MAX_RESULT_BYTES:
-        return nothing(f"its result.json has {len(result)} bytes, {MAX_RESULT_BYTES} are read")
+        return no_output(f"result.json is too large: {len(result)} bytes, but the limit is {MAX_RESULT_BYTES}")
     try:
-        value = decode_result(result)
+        result_file = decode_result(result)
     except UNDECODABLE as error:
-        return nothing(f"its result.json cannot be used: {error}")
-    for output in value.outputs:
+        return no_output(f"invalid result.json: {error}")
+    for output in result_file.outputs:
         if not is_below_out(output.path):
-            return nothing(f"its result.json names the output {output.path!r}, which is not below out/")
-    kinds = {output.kind for output in value.outputs}
+            return no_output(f"result.json lists the output {output.path!r}, which is outside out/")
+    kinds = {output.kind for output in result_file.outputs}
     missing = [kind for kind in template.require_outputs if kind not in kinds]
     if missing:
-        return nothing(f"it made no output of kind {', '.join(missing)}, which its template requires")
-    empty = [name for name in template.require_counts if not value.counts.get(name)]
-    if empty:
-        return nothing(f"it counted no {', '.join(empty)}, which its template requires")
-    if value.counts.get("games") == 0:
-        return nothing("it counted no games, and zero games are never a result")
-    # Copies of games are not counted, and their results are.
-    if not any(rule.distinct for rule in template.outputs) and (wrong := _contradiction(value)):
-        return nothing(f"it reports {wrong}, which cannot be; correct the program, or `summary` in its template")
+        return no_output(f"the job produced no output of kind {', '.join(missing)}, which the template requires")
+    missing_counts = [name for name in template.require_counts if not result_file.counts.get(name)]
+    if missing_counts:
+        return no_output(f"the job reported no {', '.join(missing_counts)}, but the template requires a nonzero count")
+    if result_file.counts.get("games") == 0:
+        return no_output("the job reported 0 games; a result must contain at least one game")
+    # Skip this check if games are deduplicated: duplicates are left out of `games`, but their results still count.
+    if not any(rule.distinct for rule in template.outputs) and (contradiction := _contradiction(result_file)):
+        return no_output(f"inconsistent counts: {contradiction}; fix the program or the template's `summary` pattern")
     a, b = work.spec.params.get("participant_a", ""), work.spec.params.get("participant_b", "")
-    if a and b and not value.tally:
-        if lacks_losses(value.counts):
-            return nothing(
-                f"it counted {value.counts['wins']} wins, and nothing says how many games it lost; {COUNT_BOTH}"
+    if a and b and not result_file.tally:
+        if lacks_losses(result_file.counts):
+            return no_output(
+                f"the job reported wins ({result_file.counts['wins']}) but not how many games were lost; {COUNT_BOTH}"
             )
-        value = _with_tally(value, int(board_of(work.spec.config).get("players", "2")), template.seats_a)
-    played = any(t.games for t in value.tally)
-    # Zero errors are a result; a program that was stopped at zero has made nothing.
-    counted = any(value.counts.values()) or (value.counts and whole and not value.stopped)
-    if not (value.outputs or value.metrics or played or counted):
-        return nothing("its result.json shows nothing: no output, no count and no metric")
+        result_file = _with_tally(result_file, int(board_of(work.spec.config).get("players", "2")), template.seats_a)
+    has_match_games = any(t.games for t in result_file.tally)
+    # A count of zero (such as 0 errors) is a valid result from a completed program, but not from a stopped program.
+    has_counts = any(result_file.counts.values()) or (result_file.counts and whole and not result_file.stopped)
+    if not (result_file.outputs or result_file.metrics or has_match_games or has_counts):
+        return no_output("result.json contains no outputs, counts or metrics")
     match = None
-    if played:
+    if has_match_games:
         if not a or not b:
-            return Failure("user", "it measured a match, and the item's parameters do not name participant_a and _b")
-        match = MatchResult(a, b, tuple(t for t in value.tally if t.games), value.histogram)
-    metrics = {name: _text(v) for name, v in value.metrics.items()}
-    return Success(value.counts, metrics, value.outputs, match, value.stopped, exit_code)
+            return Failure("user", "a match result requires the work item parameters participant_a and participant_b")
+        match = MatchResult(a, b, tuple(t for t in result_file.tally if t.games), result_file.histogram)
+    metrics = {name: _text(v) for name, v in result_file.metrics.items()}
+    return Success(result_file.counts, metrics, result_file.outputs, match, result_file.stopped, exit_code)
 
 
 def _contradiction(value: ResultFile) -> str:
-    """The figures of a result that cannot all be true; empty when they can."""
-    played = sum(one.games for one in value.tally)
-    if played > value.counts.get("games", played):
-        return f"{value.counts['games']} games and a tally of {played}"
+    """Describe the counts in a result that contradict each other, or return an empty string if they are consistent."""
+    tallied_games = sum(tally.games for tally in value.tally)
+    if tallied_games > value.counts.get("games", tallied_games):
+        return f"{value.counts['games']} games and a tally of {tallied_games}"
     return summary.contradiction(value.counts)
 
 
 def _with_tally(value: ResultFile, players: int, seats_a: int | str | None) -> ResultFile:
-    """The counts `wins`, `losses` and `draws` of a program that knows no tally, as games of a against b.
+    """Add a tally of player a against player b, built from the program's `wins`, `losses` and `draws` counts.
 
-    Which games had one opening is not known, so each counts by itself.
+    The counts do not show which games shared an opening, so each game is treated as independent.
 
-    Of the games from both sides it is not known either which were won from which. Half of each kind is written down for
-    each side: ratings and tests depend on the sum alone.
+    If player a played from both sides, the counts also do not show which side each result came from. Half of the wins,
+    losses and draws are then assigned to each side, since ratings and statistical tests depend only on the totals.
     """
     won, drawn, lost = score_of_counts(value.counts)
     if not won + lost + drawn:
@@ -326,11 +336,11 @@ def _with_tally(value: ResultFile, players: int, seats_a: int | str | None) -> R
     if seats_a != "both":
         seats = min(int(seats_a or 1), players - 1)
         return structs.replace(value, tally=(Tally(seats, players - seats, won, lost, drawn),))
-    # Every other game, in the order won, lost, drawn: both sides have as many games.
-    until = [(games + 1) // 2 for games in (0, won, won + lost, won + lost + drawn)]
-    first = [after - before for before, after in pairwise(until)]
-    rest = [games - half for games, half in zip((won, lost, drawn), first, strict=True)]
-    return structs.replace(value, tally=(Tally(1, players - 1, *first), Tally(players - 1, 1, *rest)))
+    # Deal the games out alternately, in the order won, lost, drawn, so that both sides get the same number of games.
+    boundaries = [(games + 1) // 2 for games in (0, won, won + lost, won + lost + drawn)]
+    first_side = [after - before for before, after in pairwise(boundaries)]
+    second_side = [games - half for games, half in zip((won, lost, drawn), first_side, strict=True)]
+    return structs.replace(value, tally=(Tally(1, players - 1, *first_side), Tally(players - 1, 1, *second_side)))
 
 
 def _text(value: str | int | float | bool | None) -> str:
@@ -342,28 +352,28 @@ def _text(value: str | int | float | bool | None) -> str:
 
 
 def _failed(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> Failure:
-    how, number = _how(ended), signal_of(ended)
+    description, signal_number = _how(ended), signal_of(ended)
     error_class = _class_of(ended, template, last_output, notice)
-    if error_class == "user" and number and number not in _CRASHES:
-        how += UNKNOWN_SENDER
-    error = summarize(how, last_output)
+    if error_class == "user" and signal_number and signal_number not in _CRASHES:
+        description += UNKNOWN_SENDER
+    error = summarize(description, last_output)
     return Failure(error_class, f"{error}\n{MORE_MEMORY}" if error_class == "oom" else error, exit_code_of(ended))
 
 
 def _class_of(ended: ExitRecord, template: Template, last_output: str, notice: bool) -> str:
     if ended.cause == "spawn":
-        # Without a number it is none of the system's errors, but a text that can be no argument.
+        # An error without an errno does not come from the OS. It means that a command argument is invalid.
         return "user" if _NO_PROGRAM.search(ended.error) or "[Errno" not in ended.error else "infrastructure"
     if ended.signal == 0 and (meaning := template.exit_codes.get(ended.code, "verdict")) != "verdict":
         return meaning
     if template.transient and output_patterns.matches(template.transient, last_output):
         return "infrastructure"
-    by_end = class_of_signal(signal_of(ended), notice=notice, out_of_memory=ended.oom)
-    return _class_of_output(last_output) if by_end == "user" else by_end
+    signal_class = class_of_signal(signal_of(ended), notice=notice, out_of_memory=ended.oom)
+    return _class_of_output(last_output) if signal_class == "user" else signal_class
 
 
 def _class_of_output(last_output: str) -> str:
-    """The error class of a program that failed by itself, by its last output."""
+    """Return the error class of a program that failed on its own, based on its last lines of output."""
     if _OOM.search(last_output):
         return "oom"
     if _DEVICE.search(last_output) or INCOMPATIBLE_GPU.search(last_output):
@@ -379,11 +389,11 @@ def _how(ended: ExitRecord) -> str:
     if ended.cause == "spawn":
         return ended.error
     if ended.oom:
-        return "the kernel killed it because memory ran out"
+        return "the kernel killed the program because memory ran out"
     number = signal_of(ended)
     if ended.signal:
-        return f"it was ended by signal {number} ({_signal_name(number)})"
-    return f"it exited with code {ended.code}" + (f" ({_signal_name(number)})" if number else "")
+        return f"the program was terminated by signal {number} ({_signal_name(number)})"
+    return f"the program exited with code {ended.code}" + (f" ({_signal_name(number)})" if number else "")
 
 
 def _signal_name(number: int) -> str:

@@ -1,4 +1,4 @@
-"""Progress of programs that write no progress.jsonl, read from their output and the files they make."""
+"""Derives progress from a program's output and output files, for programs that do not write progress.jsonl."""
 
 from __future__ import annotations
 
@@ -15,109 +15,111 @@ from executors.text import numbers, terminal
 from executors.types import Progress
 from statemachine.settings.templates import Template
 
-#: of new output, only the newest part is read
+#: Only this many of the most recent bytes of new output are read per poll.
 WINDOW_BYTES = 256 * 1024
-#: the most that is read of a counted file at once; the rest follows at the next look
+#: Maximum number of bytes read from a line-counted file per poll. The next poll reads the rest.
 STRIDE_BYTES = 32 * 1024 * 1024
-#: how long one look searches for a matching line
+#: Time limit per poll for searching for a matching line.
 LOOK_S = 0.25
-#: ending of a named group that holds the target of a count
+#: The suffix of a named regex group that captures the target value of a count.
 TARGET = "_total"
 
 
 def _no_count(name: str, text: str, line: str) -> str:
-    """What to say of a text that is no whole number; empty for one that is only too large, such as a time stamp."""
+    """Return the error message for a progress value that is not a whole number.
+
+    Return an empty string if the value is merely too large, such as a timestamp.
+    """
     number = numbers.read(text)
     if number is not None and number.digits.isdecimal() and number.unit != "%":
         return ""
-    change = "change the pattern `progress` of its template, or what the program prints"
-    return (
-        f"its {name} are {text[:MAX_QUOTED]!r}, which is no whole number, in the line {line[:MAX_QUOTED]!r}; {change}"
-    )
+    remedy = "change the template's `progress` pattern or the program's output"
+    return f"the {name} count {text[:MAX_QUOTED]!r} is not a whole number, in the line {line[:MAX_QUOTED]!r}; {remedy}"
 
 
 class ProgressReader:
-    """Reads the progress of a running program from its output, and from lines in the files it makes.
+    """Reads a running program's progress from its output and from the line counts of its output files.
 
-    A total may go down when the program counts each phase anew; the cluster keeps the larger one. Numbers too large
-    for a count (a time stamp, a hash) are skipped, since one heartbeat carries the progress of all jobs.
+    A count may decrease if the program restarts it for each phase, in which case the cluster keeps the larger value.
+    Numbers that are too large for a count (a timestamp, a hash) are skipped, because a single heartbeat carries the
+    progress of all jobs.
     """
 
     def __init__(self, folder: Path, template: Template) -> None:
         self._folder = folder
         self._pattern = regex.compile(template.progress) if template.progress else None
-        # A file belongs to the first rule that it matches, so all rules up to the last that counts lines are needed.
+        # A file belongs to the first rule that it matches, so keep every rule up to the last line-counting rule.
         last = max((n for n, rule in enumerate(template.outputs) if rule.count == "lines"), default=-1)
         self._rules = template.outputs[: last + 1]
         self._read_to: dict[Path, int] = {}
         self._lines: dict[Path, int] = {}
         self._last: Progress | None = None
-        #: why a line that fits the pattern tells no progress; empty while each one does
+        #: The reason why a line that matches the pattern yielded no progress. Empty if there is no such problem.
         self.unread = ""
 
     @classmethod
     def of(cls, folder: Path, template: Template | None) -> ProgressReader | None:
-        """The reader for a job directory; None when the template names nothing to read progress from."""
+        """Return a reader for a job directory, or None if the template defines no source of progress."""
         if template and (template.progress or any(rule.count == "lines" for rule in template.outputs)):
             return cls(folder, template)
         return None
 
     def poll(self) -> Progress | None:
-        """New totals; None when nothing changed. Blocks on the disk."""
+        """Return the updated progress, or None if nothing has changed. Blocks on disk I/O."""
         counts: dict[str, int] = dict(self._last.counts) if self._last else {}
         total: dict[str, int] = dict(self._last.total) if self._last else {}
-        made: Counter[str] = Counter()
+        line_counts: Counter[str] = Counter()
         for rule, files in match_files(self._folder, self._rules):
             if rule.count == "lines":
-                made[rule.unit] += sum(self._count_new_lines(path) for path in files)
-        counts |= +made
+                line_counts[rule.unit] += sum(self._count_new_lines(path) for path in files)
+        counts |= +line_counts
         if self._pattern is not None:
             for name, value in self._newest(self._pattern).items():
                 is_target = name.endswith(TARGET)
                 (total if is_target else counts)[name.removesuffix(TARGET) if is_target else name] = value
-        now = Progress(counts, total)
-        if not (counts or total) or now == self._last:
+        progress = Progress(counts, total)
+        if not (counts or total) or progress == self._last:
             return None
-        self._last = now
-        return now
+        self._last = progress
+        return progress
 
     def _newest(self, pattern: regex.Pattern[str]) -> dict[str, int]:
         for name in ("stdout.log", "stderr.log"):
             lines = output_patterns.lines(pattern, self._added(self._folder / name).decode("utf-8", "replace"))
             if match := output_patterns.newest(pattern, lines, LOOK_S):
                 groups = {name: text for name, text in match.groupdict().items() if text}
-                found = {name: whole for name, text in groups.items() if (whole := numbers.count(text)) is not None}
-                unread = [_no_count(k, v, match.string) for k, v in groups.items() if k not in found]
-                if all(name.endswith(TARGET) for name in found):
-                    self.unread = next(filter(None, unread), "")
-                return found
+                counts = {name: count for name, text in groups.items() if (count := numbers.count(text)) is not None}
+                errors = [_no_count(k, v, match.string) for k, v in groups.items() if k not in counts]
+                if all(name.endswith(TARGET) for name in counts):
+                    self.unread = next(filter(None, errors), "")
+                return counts
         return {}
 
     def _added(self, path: Path) -> bytes:
-        """The newest complete lines of new output, and complete states of a progress bar."""
+        """Return the most recent new output, up to the last complete line or progress bar update."""
         data, start = self._tail(path, newest=True)
         end = terminal.complete(data)
         self._read_to[path] = start + end
         return data[:end]
 
     def _count_new_lines(self, path: Path) -> int:
-        """Complete lines of a file so far. Reads what was added since the last look."""
-        before = self._read_to.get(path, 0)
+        """Return the number of complete lines in a file, reading only the bytes added since the last poll."""
+        previous_offset = self._read_to.get(path, 0)
         data, start = self._tail(path, newest=False)
-        if start < before:
-            self._lines[path] = 0  # it was truncated
+        if start < previous_offset:
+            self._lines[path] = 0  # The file was truncated.
         self._lines[path] = self._lines.get(path, 0) + data.count(b"\n")
         self._read_to[path] = start + len(data)
         return self._lines[path]
 
     def _tail(self, path: Path, newest: bool) -> tuple[bytes, int]:
-        """What was added since the last look, or a part of it, and the offset of that."""
-        at = self._read_to.get(path, 0)
+        """Return the bytes added to a file since the last poll, up to a size limit, and their offset."""
+        offset = self._read_to.get(path, 0)
         with contextlib.suppress(OSError), path.open("rb") as file:
             size = os.fstat(file.fileno()).st_size
-            at = 0 if size < at else at
+            offset = 0 if size < offset else offset
             if newest:
-                at = max(at, size - WINDOW_BYTES)
-            file.seek(at)
-            return file.read(min(size - at, STRIDE_BYTES)), at
-        return b"", at
+                offset = max(offset, size - WINDOW_BYTES)
+            file.seek(offset)
+            return file.read(min(size - offset, STRIDE_BYTES)), offset
+        return b"", offset

@@ -1,4 +1,4 @@
-"""The figures in a line that a template's `summary` fits: whole numbers are counts, everything else metrics. Pure."""
+"""Parses the values that a template's `summary` pattern captures: whole numbers as counts, the rest as metrics."""
 
 from __future__ import annotations
 
@@ -9,47 +9,48 @@ from executors.text import numbers
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 
-#: These are always counted, so 256.0 and 12.5k are whole numbers there. Under other names they may be measured.
+#: Names that are always counts, so 256.0 and 12.5k become integers. Under other names, such values may be metrics.
 COUNTED = frozenset({"games", "positions", "wins", "losses", "draws"})
 
 
 class Figures(NamedTuple):
     counts: dict[str, int]
-    #: numbers in the notation of Python; others, and those with a unit, as they were printed
+    #: Plain numbers are normalized to Python notation. Other values, including numbers with a unit, are kept as
+    #: printed.
     metrics: dict[str, str]
 
 
 def figures(groups: Mapping[str, str], required: Collection[str] = ()) -> Figures:
-    """Read the named groups of a match. `required` are further names that are always counted."""
-    read = {name: numbers.read(text) for name, text in groups.items()}
-    # Beside 0,01 the comma of 1,234 may be a decimal sign as well.
-    commas = any(number.comma for number in read.values() if number)
-    found = Figures({}, {})
+    """Split a match's named groups into counts and metrics. `required` lists additional names that are counts."""
+    parsed = {name: numbers.read(text) for name, text in groups.items()}
+    # If the line contains a value such as 0,01, the comma in 1,234 may also be a decimal separator.
+    has_decimal_comma = any(number.comma for number in parsed.values() if number)
+    values = Figures({}, {})
     for name, text in groups.items():
-        number, whole = read[name], numbers.count(text)
-        if whole is not None and (name in COUNTED or name in required):
-            found.counts[name] = whole
-        elif number is None or number.unit or (number.otherwise and (commas or "." in text)):
-            found.metrics[name] = text
-        elif whole is not None and number.digits.isdecimal():
-            found.counts[name] = whole
+        number, count = parsed[name], numbers.count(text)
+        if count is not None and (name in COUNTED or name in required):
+            values.counts[name] = count
+        elif number is None or number.unit or (number.otherwise and (has_decimal_comma or "." in text)):
+            values.metrics[name] = text
+        elif count is not None and number.digits.isdecimal():
+            values.counts[name] = count
         else:
-            found.metrics[name] = number.digits
-    return found
+            values.metrics[name] = number.digits
+    return values
 
 
 def needed(item: AddWork, template: Template) -> frozenset[str]:
-    """The counts without which a result of an item is refused, as far as they are printed."""
-    found = {*template.require_counts}
+    """Return the names of the counts that must be valid whole numbers if a work item's program prints them."""
+    names = {*template.require_counts}
     if item.work_type == "selfplay":
-        found.add("games")
+        names.add("games")
     if item.params.get("participant_a") and item.params.get("participant_b"):
-        found |= {"games", "wins", "draws", "losses"}
-    return frozenset(found)
+        names |= {"games", "wins", "draws", "losses"}
+    return frozenset(names)
 
 
 def contradiction(counts: Mapping[str, int]) -> str:
-    """What cannot all be true of the games that were counted; empty when it can."""
+    """Describe the mismatch if wins, draws and losses exceed the number of games. Otherwise return an empty string."""
     results = {name: counts[name] for name in ("wins", "draws", "losses") if name in counts}
     if "games" not in counts or sum(results.values()) <= counts["games"]:
         return ""
