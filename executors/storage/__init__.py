@@ -1,4 +1,4 @@
-"""Files of a node: its store, and how they travel between nodes and buckets."""
+"""A node's artifact store, and file transfers between nodes and buckets."""
 
 from typing import TYPE_CHECKING
 

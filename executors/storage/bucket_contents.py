@@ -14,15 +14,15 @@ class BucketObject(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BucketContents:
-    #: the current cluster
+    #: The ID of the current cluster.
     cluster_id: str
-    #: the cluster that owns the prefix
+    #: The ID of the cluster that owns the bucket prefix.
     owner: str
-    #: The owner took the prefix over from another cluster, so files without metadata are not its own.
+    #: Whether the owner took the prefix over from another cluster. If so, it does not own files that lack metadata.
     inherited: bool
-    #: by digest
+    #: The stored files, keyed by digest.
     files: dict[str, BucketObject] = field(default_factory=dict)
-    #: by digest, then by the ID of the cluster that wrote it
+    #: The metadata objects, keyed by file digest and then by the ID of the cluster that wrote them.
     metadata: dict[str, dict[str, BucketObject]] = field(default_factory=dict)
 
     def is_described(self, digest: str) -> bool:
@@ -36,7 +36,7 @@ class BucketContents:
         return self.owner == self.cluster_id and not self.inherited
 
     def metadata_without_file(self, min_age_s: float) -> list[str]:
-        """Return the digests that have no file, and only metadata of at least this age."""
+        """Return the digests whose file is missing and whose metadata objects are all at least `min_age_s` old."""
         return [
             digest
             for digest, objects in self.metadata.items()

@@ -1,7 +1,7 @@
-"""What a disk cannot do now, from what the system and SQLite say: what is wrong, and what to do about it.
+"""Translates OS and SQLite errors into a description of the disk problem and its fix.
 
-A disk that is full, read-only or forbidden says nothing about what it holds. A file is damaged only when it was read
-and its content is wrong.
+A full disk, a read-only disk or a permission error does not imply corrupt data. A file is considered corrupt only if it
+was read and its content is invalid.
 """
 
 from __future__ import annotations
@@ -13,49 +13,49 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-_FORBIDDEN = "user {user} may not use {path}; run this as its owner, or let that user read and write it"
-#: by error number: what is wrong, and what to do
+_FORBIDDEN = "user {user} cannot access {path}; run as its owner, or grant that user read and write permission"
+#: Message templates that state the problem and its fix, by errno.
 _TROUBLES = {
-    errno.ENOSPC: "the disk is full; free space there",
-    errno.EDQUOT: "the quota of user {user} is used up; free space there, or raise the quota",
-    errno.EROFS: "the disk is read-only; make it writable again, `dmesg` says whether it has failed",
+    errno.ENOSPC: "the disk is full; free up disk space",
+    errno.EDQUOT: "user {user} has exceeded the disk quota; free up disk space or raise the quota",
+    errno.EROFS: "the disk is read-only; check `dmesg` for a disk failure and make the disk writable again",
     errno.EACCES: _FORBIDDEN,
     errno.EPERM: _FORBIDDEN,
-    errno.EFBIG: "this process may not make {path} any longer; raise its `ulimit -f`",
-    errno.EMFILE: "this process has no file handles left; raise its `ulimit -n`, which a unit calls LimitNOFILE",
-    errno.ENFILE: "this machine has no file handles left; raise fs.file-max, or end what holds so many",
-    errno.EBUSY: "another program has locked {path}; end that program",
-    errno.EIO: "the disk answered with an error; see `dmesg`, and replace the disk if it fails",
+    errno.EFBIG: "{path} has reached this process's file size limit; raise `ulimit -f`",
+    errno.EMFILE: "this process has too many open files; raise `ulimit -n` (LimitNOFILE in a systemd unit)",
+    errno.ENFILE: "this machine has too many open files; raise fs.file-max or stop the processes that hold them",
+    errno.EBUSY: "another program has locked {path}; stop that program",
+    errno.EIO: "the disk reported an I/O error; check `dmesg` and replace the disk if it is failing",
 }
-#: errors that no socket causes, or that stop everything
+#: Errors treated as disk problems even without a file name: sockets cannot cause them, or they block all I/O.
 _OF_DISKS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EFBIG, errno.EMFILE, errno.ENFILE})
 
 _SQLITE_DAMAGE = frozenset({sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB})
-#: by SQLite's code, or its last byte; for others SQLite keeps the system's error to itself
+#: The errno for each extended or primary SQLite result code. For other codes, SQLite does not expose the OS error.
 _SQLITE_NUMBERS = {
     sqlite3.SQLITE_FULL: errno.ENOSPC,
     sqlite3.SQLITE_BUSY: errno.EBUSY,
     sqlite3.SQLITE_LOCKED: errno.EBUSY,
-    # Whatever made a sync fail, nobody knows what of the file is on disk.
+    # After a failed sync, whatever the cause, it is unknown which parts of the file are on disk.
     sqlite3.SQLITE_IOERR_FSYNC: errno.EIO,
     sqlite3.SQLITE_IOERR_DIR_FSYNC: errno.EIO,
 }
-#: where the system finds nothing wrong a moment later
+#: The errno to assume for a SQLite result code if probing the disk afterwards finds no problem.
 _SQLITE_GUESSES = {sqlite3.SQLITE_IOERR_SHMSIZE: errno.ENOSPC, sqlite3.SQLITE_IOERR: errno.EIO}
-#: what SQLite may need when it opens a database: room, and file handles
+#: The free space and file descriptors that SQLite may need to open a database.
 _PROBE_BYTES = 1 << 20
 _SQLITE_FILES = 4
 
 
 class DiskTrouble(Exception):  # noqa: N818 - a state of the disk
-    """What is wrong with a disk, and what to do."""
+    """A disk problem. The message describes the problem and its fix."""
 
-    def __init__(self, number: int, path: Path, said: str) -> None:
-        """`number` is an error number of the system; `said` is the text for one that is not in the table."""
+    def __init__(self, number: int, path: Path, fallback_message: str) -> None:
+        """Build the message for the errno `number`. `fallback_message` is used if the errno has no message template."""
         self.number = number
         self.path = path
-        text = _TROUBLES.get(number, "{said}")
-        super().__init__(text.format(user=os.geteuid(), path=path, said=said))
+        text = _TROUBLES.get(number, "{fallback}")
+        super().__init__(text.format(user=os.geteuid(), path=path, fallback=fallback_message))
 
     @property
     def is_full(self) -> bool:
@@ -63,42 +63,42 @@ class DiskTrouble(Exception):  # noqa: N818 - a state of the disk
 
     @property
     def passes(self) -> bool:
-        """Whether a node may wait for its end: it is no failure of the disk."""
+        """Whether the problem can be temporary, unlike a hardware failure, so that a node may wait for it to clear."""
         return self.number in _TROUBLES and self.number != errno.EIO
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether SQLite has read a file and found it wrong."""
+    """Return whether a SQLite error means that the database file is corrupt."""
     return _sqlite_code(error) & 0xFF in _SQLITE_DAMAGE
 
 
 def trouble_with(path: Path, error: Exception) -> DiskTrouble:
-    """Why the file could not be used, from an OSError or an sqlite3.Error that is no damage."""
+    """Diagnose why a file could not be used, given an OSError or a sqlite3.Error other than corruption."""
     if isinstance(error, OSError):
         return DiskTrouble(error.errno or 0, Path(str(error.filename or path)), error.strerror or str(error))
     code = _sqlite_code(error)
-    for known in (code, code & 0xFF):
-        if known in _SQLITE_NUMBERS:
-            return DiskTrouble(_SQLITE_NUMBERS[known], path, str(error))
-    guess = _SQLITE_GUESSES.get(code, _SQLITE_GUESSES.get(code & 0xFF, 0))
-    return find_trouble(path) or DiskTrouble(guess, path, str(error))
+    for candidate_code in (code, code & 0xFF):
+        if candidate_code in _SQLITE_NUMBERS:
+            return DiskTrouble(_SQLITE_NUMBERS[candidate_code], path, str(error))
+    assumed_errno = _SQLITE_GUESSES.get(code, _SQLITE_GUESSES.get(code & 0xFF, 0))
+    return find_trouble(path) or DiskTrouble(assumed_errno, path, str(error))
 
 
 def find_trouble(path: Path, free_bytes: int = _PROBE_BYTES) -> DiskTrouble | None:
-    """Ask the system whether a file of SQLite can be opened, and whether there is so much room beside it."""
-    used = path
-    with ExitStack() as opened:  # all at once, as SQLite does
+    """Check that a SQLite database can be opened and that its disk has `free_bytes` free. Return any problem."""
+    probed_path = path
+    with ExitStack() as open_files:  # Keep all files open at the same time, as SQLite does.
         try:
-            for used in (path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")):
-                if used.is_file():
-                    opened.callback(os.close, os.open(used, os.O_RDWR | os.O_CLOEXEC))
-            used = path if path.is_dir() else path.parent
+            for probed_path in (path, path.with_name(f"{path.name}-wal"), path.with_name(f"{path.name}-shm")):
+                if probed_path.is_file():
+                    open_files.callback(os.close, os.open(probed_path, os.O_RDWR | os.O_CLOEXEC))
+            probed_path = path if path.is_dir() else path.parent
             for _ in range(_SQLITE_FILES):
-                opened.callback(os.close, os.open(used, os.O_RDONLY | os.O_CLOEXEC))
-            file = opened.enter_context(tempfile.TemporaryFile(dir=used))
+                open_files.callback(os.close, os.open(probed_path, os.O_RDONLY | os.O_CLOEXEC))
+            file = open_files.enter_context(tempfile.TemporaryFile(dir=probed_path))
             _allocate(file.fileno(), free_bytes)
         except OSError as error:
-            return DiskTrouble(error.errno or 0, used, error.strerror or str(error))
+            return DiskTrouble(error.errno or 0, probed_path, error.strerror or str(error))
     return None
 
 
@@ -113,7 +113,7 @@ def _allocate(descriptor: int, size: int) -> None:
 
 
 def trouble_behind(error: BaseException, path: Path) -> DiskTrouble | None:
-    """The trouble with a disk that led to an error, if one did. `path` is where the error says no file."""
+    """Return the disk problem that caused an error, or None. `path` is used if the error has no file name."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, DiskTrouble):

@@ -1,4 +1,4 @@
-"""One download into a file, wherever its bytes come from: it goes on where an earlier one stopped, and is verified."""
+"""Resumable, digest-verified download of a single file from any kind of source."""
 
 from __future__ import annotations
 
@@ -19,78 +19,80 @@ from executors.storage.store import BlobError, FileTooLarge, HashedFile, WrongDi
 
 log = logging.getLogger(__name__)
 
-#: bytes collected before a thread writes and hashes them; the next ones arrive meanwhile
+#: Number of bytes buffered before a worker thread writes and hashes them. The download continues during the write.
 WRITE_BYTES = 2 * 1024 * 1024
 
-#: where in the file the bytes begin, and they
+#: The file offset at which a byte stream starts, and the stream itself.
 Rest = tuple[int, AsyncIterator[bytes]]
-#: Asked for what follows the first bytes, whose number it is told. It may begin at 0 instead.
+#: Opens a byte stream at the given file offset. A source may start at offset 0 instead.
 Source = Callable[[int], AbstractAsyncContextManager[Rest]]
-#: runs a blocking call on a thread, as `asyncio.to_thread` does
+#: Runs a blocking call in a worker thread, like `asyncio.to_thread`.
 Run = Callable[..., Awaitable[Any]]
 
 
 class SourceFailed(BlobError):  # noqa: N818
-    """A source broke off. The same one is asked for the rest for as long as each answer brings some of it."""
+    """A transfer was interrupted. It is resumed from the same source as long as each attempt makes progress."""
 
 
 @dataclass
 class Download:
-    """A file on its way here, from one source or from several in turn. One task at a time may use it.
+    """A download in progress, from one source or from several in turn. Only one task may use it at a time.
 
-    After any error but a wrong digest, what arrived stays at `path`, and the next source goes on there.
+    Unless the content was wrong, the partial file stays at `path` after an error, and the next source resumes it.
     """
 
     path: Path
-    #: more are refused; 0: unknown, and nothing of an earlier process is used
+    #: The expected size, above which data is rejected. If 0, the size is unknown and an old partial file is not
+    #: resumed.
     size_bytes: int
     run: Run
     limiter: RateLimiter = field(default_factory=RateLimiter)
-    #: how much of the file is here
+    #: The current size of the partial file.
     arrived_bytes: int = 0
-    #: how much came, that of failed tries included
+    #: The total number of bytes received, including failed attempts.
     received_bytes: int = 0
 
     async def fetch(self, digest: str, source: Source) -> None:
-        """Get what is missing, until the file at `path` is the one with this digest.
+        """Download the missing bytes until the file at `path` matches `digest`.
 
-        Raises WrongDigest and TooLarge, after which nothing is left of it, OSError, and what the source raises.
+        Raises WrongDigest or FileTooLarge after deleting the partial file. OSError and errors from the source
+        propagate.
         """
-        whole = False
-        while not whole:
-            # The beginning may be the fault of another source: then all of the file has to come from this one.
-            whole = not self.path.exists()
+        from_scratch = False
+        while not from_scratch:
+            # If a resumed file has the wrong digest, an earlier source may be at fault, so retry once from the start.
+            from_scratch = not self.path.exists()
             try:
-                actual = await self.complete(source)
+                actual_digest = await self.complete(source)
             except FileTooLarge:
                 await self.discard()
                 raise
-            if actual == digest:
+            if actual_digest == digest:
                 return
             await self.discard()
-        raise WrongDigest(f"it has other bytes (digest {actual[:12]}...)")
+        raise WrongDigest(f"the downloaded file has the wrong digest ({actual_digest[:12]}...)")
 
     async def complete(self, source: Source) -> str:
-        """Get what is missing; returns the digest of the whole file. Raises like `fetch`, but for WrongDigest."""
-        have = self.path.stat().st_size if self.path.exists() else 0
-        if have and have == self.size_bytes:
+        """Download the missing bytes and return the file's digest. Raises the errors of `fetch`, except WrongDigest."""
+        offset = self.path.stat().st_size if self.path.exists() else 0
+        if offset and offset == self.size_bytes:
             return str(await self.run(sha256_of, self.path))
-        if have > self.size_bytes:
-            have = 0
+        if offset > self.size_bytes:
+            offset = 0
         file: HashedFile | None = None
         try:
             while True:
                 try:
-                    async with source(have) as (begin, chunks):
+                    async with source(offset) as (start_offset, chunks):
                         file = file or await self.run(HashedFile, self.path, self.size_bytes)
-                        await self.run(file.go_on_at, begin)
+                        await self.run(file.go_on_at, start_offset)
                         await write_all(chunks, partial(self._write, file), self.run, self.limiter)
                     return file.digest()
                 except SourceFailed as error:
-                    if file is None or file.size_bytes <= have:
+                    if file is None or file.size_bytes <= offset:
                         raise
-                    have = file.size_bytes
-                    log.info("event=download_resumes file=%s bytes=%d error=%s", self.path.name, have, error)
+                    offset = file.size_bytes
+                    log.info("event=download_resumes file=%s bytes=%d error=%s", self.path.name, offset, error)
         finally:
             if file is not None:
                 await self.run(file.close)
@@ -101,43 +103,43 @@ class Download:
         self.received_bytes += len(data)
 
     async def discard(self) -> None:
-        """Delete what arrived."""
+        """Delete the partial file."""
         await self.run(self.path.unlink, missing_ok=True)
 
 
 async def write_all(
     chunks: AsyncIterator[bytes], write: Callable[[bytearray], None], run: Run, limiter: RateLimiter = RateLimiter()
 ) -> None:
-    """Write bytes on a thread while the next ones arrive. When they break off, those that arrived are written."""
+    """Write chunks in a worker thread while more arrive. If the stream fails, the received bytes are still written."""
     buffer = bytearray()
-    writing: asyncio.Future[None] | None = None
+    pending_write: asyncio.Future[None] | None = None
     try:
         async for chunk in chunks:
             buffer += chunk
             if len(buffer) >= WRITE_BYTES:
                 await limiter.take(len(buffer))
-                if writing is not None:
-                    # A thread cannot be cancelled, and who opens the file next must not find it writing.
-                    await asyncio.shield(writing)
-                writing = asyncio.ensure_future(run(write, buffer))
+                if pending_write is not None:
+                    # A thread cannot be cancelled, and its write must finish before the file is opened again.
+                    await asyncio.shield(pending_write)
+                pending_write = asyncio.ensure_future(run(write, buffer))
                 buffer = bytearray()
         await limiter.take(len(buffer))
     finally:
-        if writing is not None:
-            await writing
+        if pending_write is not None:
+            await pending_write
         if buffer:
             await run(write, buffer)
 
 
-def rest_headers(have: int) -> dict[str, str]:
-    """Headers that ask for a file without its first bytes, as it is and not compressed."""
-    return {"accept-encoding": "identity"} | ({"range": f"bytes={have}-"} if have else {})
+def rest_headers(offset: int) -> dict[str, str]:
+    """Return the HTTP headers that request a file uncompressed, starting at the given byte offset."""
+    return {"accept-encoding": "identity"} | ({"range": f"bytes={offset}-"} if offset else {})
 
 
-def rest_in(response: httpx.Response, have: int) -> Rest:
-    """What a good answer to `rest_headers` brings. Raises BlobError."""
+def rest_in(response: httpx.Response, offset: int) -> Rest:
+    """Return the start offset and byte stream of a successful response to `rest_headers`. Raises BlobError."""
     if response.status_code != httpx.codes.PARTIAL_CONTENT:
-        have = 0
-    elif not response.headers.get("content-range", "").startswith(f"bytes {have}-"):
-        raise BlobError("it answered with another range than the one asked for")
-    return have, response.aiter_raw()
+        offset = 0
+    elif not response.headers.get("content-range", "").startswith(f"bytes {offset}-"):
+        raise BlobError("the response contains a different byte range than was requested")
+    return offset, response.aiter_raw()

@@ -1,4 +1,4 @@
-"""Files that must survive a crash: replaced as a whole, in directories that are synced."""
+"""Crash-safe file operations: atomic replacement, and syncing of files and directories."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import hashlib
 import os
 from pathlib import Path
 
-#: how file systems without F_FULLFSYNC (SMB shares, for example) reject the request
+#: The errors with which file systems that lack F_FULLFSYNC, such as SMB shares, reject the request.
 _UNSUPPORTED = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 
 
@@ -39,16 +39,16 @@ def sync_directory(path: Path) -> None:
 
 
 def write_atomically(path: Path, content: bytes) -> None:
-    """Replace ``path`` so that a reader sees the old bytes or the new ones, also after a crash."""
-    beside = path.with_name(path.name + ".partial")
-    with beside.open("wb") as file:
+    """Replace `path` atomically, so that readers see either the old or the new content, even after a crash."""
+    temporary = path.with_name(path.name + ".partial")
+    with temporary.open("wb") as file:
         file.write(content)
         file.flush()
         sync_descriptor(file.fileno())
-    beside.replace(path)
+    temporary.replace(path)
 
 
 def sha256_of(path: Path) -> str:
-    """The sha256 of a file in hex; blocks. Raises OSError."""
+    """Return a file's SHA-256 digest in hex. Blocks. Raises OSError."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()

@@ -1,10 +1,10 @@
-"""Fetching files from the nodes that hold them, whole and verified.
+"""Downloads and verifies artifacts from their holders, which are the nodes that store a copy.
 
-order      each node asks the holders in an order of its own, so that fifty nodes that want one file spread
-busy       a holder at its limit says when to come back; that is no failure
-resume     what arrived before a holder failed is kept, and the next holder sends the rest
-verify     bytes are hashed as they are written; a file gets its name only when its digest is right
-fallback   what no node delivers comes from the object store, directly or through a node with access to it
+order      each node tries the holders in a different order, which spreads the load when many nodes need one file
+busy       a holder at its upload limit returns a retry delay, which does not count as a failure
+resume     bytes received before a holder failed are kept, and the next holder sends the rest
+verify     bytes are hashed as they are written, and a file gets its final name only if its digest matches
+fallback   if no node delivers a file, it is read from the object store, directly or through a node with access
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDig
 from statemachine.queries import ResolvedInput
 
 log = logging.getLogger(__name__)
-#: name and address
+#: The name and address of a node that stores a file.
 Holder = tuple[str, str]
 
-#: request header: the client can ask another holder, so this one may refuse once it has sent its share
+#: A request header that signals that the client can try other holders, so a holder that has sent its share may decline.
 SPREAD_HEADER = "ringrift-spread"
-#: a fetch fails when every holder has refused the file in this many rounds
+#: A fetch fails after this many rounds in which no holder delivered the file.
 ROUNDS = 3
 LONGEST_PAUSE_S = 5.0
-#: a holder that sent wrong bytes is not asked for the same file again for this time
+#: A holder that sent a corrupt copy is not asked for that file again for this long.
 WRONG_BYTES_S = 600.0
 
 
 class BusyError(BlobError):
-    """The holder is at its limit of uploads."""
+    """The holder has reached its upload limit."""
 
     def __init__(self, retry_after_s: float) -> None:
-        super().__init__("it sends enough already")
+        super().__init__("the node has reached its upload limit")
         self.retry_after_s = retry_after_s
 
 
@@ -60,13 +60,13 @@ def _retry_after_s(response: httpx.Response) -> float:
 
 
 class FetchFailed(BlobError):  # noqa: N818
-    """No holder could deliver the file; the text says what each of them answered."""
+    """No holder could deliver the file. The message lists the error from each holder."""
 
     def __init__(self, text: str, retry_after_s: float = 0.0, unreachable: bool = False) -> None:
         super().__init__(text)
-        #: above 0: a holder is busy and asked us to come back after this time
+        #: If positive, a holder is busy and asked for a retry after this many seconds.
         self.retry_after_s = retry_after_s
-        #: some holder could not be reached
+        #: Whether at least one holder was unreachable.
         self.unreachable = unreachable
 
 
@@ -75,21 +75,21 @@ class NotStored(BlobError):  # noqa: N818
 
 
 class ObjectStore(Protocol):
-    """A holder of files outside the cluster, such as a bucket. All methods raise BlobError and OSError."""
+    """File storage outside the cluster, such as a bucket. All methods can raise BlobError and OSError."""
 
-    #: its name among holders, and the label of nodes with access to it
+    #: The store's name in lists of holders, which is also the label of the nodes that can access it.
     name: str
 
     def open(self, digest: str, have: int) -> AbstractAsyncContextManager[Rest]:
-        """The file without its first `have` bytes, as a `Source` gives it. Raises NotStored."""
+        """Open a file as a download `Source`, skipping its first `have` bytes. Raises NotStored."""
         ...
 
     async def put(self, digest: str, source: Path) -> None:
-        """Store a verified file. It appears whole or not at all."""
+        """Store a verified file atomically."""
         ...
 
     async def put_metadata(self, record: ArtifactMetadata) -> None:
-        """Store the metadata of a file, which makes the file this cluster's."""
+        """Store a file's metadata, which marks the file as owned by this cluster."""
         ...
 
     async def contents(self) -> BucketContents:
@@ -101,11 +101,11 @@ class ObjectStore(Protocol):
         ...
 
     async def delete(self, digest: str, clusters: Iterable[str] = ()) -> None:
-        """Delete a file, and the metadata that these clusters stored for it."""
+        """Delete a file and the metadata that `clusters` stored for it."""
         ...
 
     async def check_owner(self) -> None:
-        """Raise unless the store belongs to this cluster."""
+        """Raise an error unless the store belongs to this cluster."""
         ...
 
     async def take_over(self) -> None:
@@ -119,23 +119,23 @@ class ObjectStore(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class FetchTimeouts:
-    """How long a fetch goes on trying."""
+    """Time limits and delays for retrying a fetch."""
 
-    #: while holders cannot be reached: they may return, or send the file to a node that we reach
+    #: How long to retry while holders are unreachable. They may recover, or copy the file to a reachable node.
     unreachable_s: float = 60.0
-    #: while holders are busy
+    #: How long to retry while holders are busy.
     busy_s: float = 300.0
-    #: between the first two rounds; doubles with each further one
+    #: The delay between the first two rounds. It doubles with each further round.
     pause_s: float = 0.2
 
 
 @dataclass
 class Transfers:
-    """All fetches of one node. Belongs to one event loop."""
+    """Manages all artifact downloads of one node. Use an instance from a single event loop."""
 
     blobs: BlobStore
     http: httpx.AsyncClient
-    #: the name of this node, which determines the order in which it asks holders
+    #: This node's name, which determines the order in which it tries holders.
     peer: str = ""
     limiter: RateLimiter = field(default_factory=RateLimiter)
     backoff: PeerBackoff = field(default_factory=PeerBackoff)
@@ -143,41 +143,41 @@ class Transfers:
     timeouts: FetchTimeouts = FetchTimeouts()
     rng: random.Random = field(default_factory=random.Random)
     clock_s: Callable[[], float] = time.monotonic
-    #: fetched files that the cluster does not know to be here yet
+    #: Digests of fetched files that have not yet been reported to the cluster.
     arrived: set[str] = field(default_factory=set)
-    #: (digest, holder) of wrong bytes, not reported yet
+    #: The (digest, holder) pairs of corrupt copies that have not yet been reported.
     wrong: set[tuple[str, str]] = field(default_factory=set)
-    #: files missing in the object store, not reported yet
+    #: Digests of files that are missing from the object store and have not yet been reported.
     absent: set[str] = field(default_factory=set)
-    #: by (digest, holder): until when a holder that sent wrong bytes is not asked again
+    #: The time until which a holder that sent a corrupt copy is skipped, by (digest, holder).
     _excluded_until_s: dict[tuple[str, str], float] = field(default_factory=dict)
-    #: set when `arrived`, `wrong` or `absent` has entries
+    #: Set when `arrived`, `wrong` or `absent` has entries to report.
     to_report: asyncio.Event = field(default_factory=asyncio.Event)
     fetched_bytes: int = 0
     fetched_files: int = 0
-    #: by digest
+    #: Downloads in progress, by digest.
     under_way: dict[str, Download] = field(default_factory=dict)
     _slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(4))
 
     async def fetch(self, item: ResolvedInput, again: Callable[[], Awaitable[ResolvedInput]]) -> Path:
-        """The path of the file, fetched if need be; `again` looks up its present holders before each retry.
+        """Return the local path of a file, downloading it if necessary. Raises FetchFailed and OSError.
 
-        Raises FetchFailed and OSError.
+        `again` looks up the file's current holders before each retry.
         """
-        began = self.clock_s()
+        started_s = self.clock_s()
         attempt = 0
         while True:
             try:
                 return await self.fetch_once(item.digest, item.size_bytes, item.holders, item.store_nodes)
             except FetchFailed as error:
-                waited = self.clock_s() - began
+                elapsed_s = self.clock_s() - started_s
                 if error.retry_after_s:
-                    if waited > self.timeouts.busy_s:
+                    if elapsed_s > self.timeouts.busy_s:
                         raise
                     pause = error.retry_after_s * self.rng.uniform(0.5, 1.0)
                 else:
                     attempt += 1
-                    if attempt >= ROUNDS and (not error.unreachable or waited > self.timeouts.unreachable_s):
+                    if attempt >= ROUNDS and (not error.unreachable or elapsed_s > self.timeouts.unreachable_s):
                         raise
                     pause = Backoff(self.timeouts.pause_s, LONGEST_PAUSE_S).pause_s(attempt)
             await asyncio.sleep(pause)
@@ -186,31 +186,31 @@ class Transfers:
     async def fetch_once(
         self, digest: str, size_bytes: int, holders: Sequence[Holder], store_nodes: Sequence[Holder] = ()
     ) -> Path:
-        """Try every holder once, then the object store, directly or through one of the `store_nodes` with access to it.
+        """Try each holder once, then the object store, either directly or through one of `store_nodes`.
 
-        Raises FetchFailed and OSError.
+        `store_nodes` are the nodes that can access the object store. Raises FetchFailed and OSError.
         """
         async with self.blobs.fetching.setdefault(digest, asyncio.Lock()):
-            found = await self.blobs.run(self.blobs.touch, digest)
-            if found is None:
-                draft = self.blobs.partial / f"fetch-{digest}"
+            path = await self.blobs.run(self.blobs.touch, digest)
+            if path is None:
+                partial_path = self.blobs.partial / f"fetch-{digest}"
                 async with self._slots:
-                    one = self.under_way[digest] = Download(draft, size_bytes, self.blobs.run, self.limiter)
+                    download = self.under_way[digest] = Download(partial_path, size_bytes, self.blobs.run, self.limiter)
                     try:
-                        found = await self._from_any(digest, holders, store_nodes)
+                        path = await self._from_any(digest, holders, store_nodes)
                     finally:
-                        self.fetched_bytes += one.received_bytes
+                        self.fetched_bytes += download.received_bytes
                         del self.under_way[digest]
                 self.arrived.add(digest)
                 self.to_report.set()
-            return found
+            return path
 
     async def _from_any(self, digest: str, holders: Sequence[Holder], store_nodes: Sequence[Holder]) -> Path:
         errors: list[str] = []
         try:
             return await self._from_holders(digest, self._order(digest, holders), errors)
         except FetchFailed as error:
-            # A busy node will send it later, so the object store is not needed.
+            # A busy holder will send the file later, so do not fall back to the object store.
             if error.retry_after_s or not store_nodes:
                 raise
             unreachable = error.unreachable
@@ -222,22 +222,22 @@ class Transfers:
         raise FetchFailed(_failure(digest, errors), unreachable=unreachable)
 
     async def _from_holders(self, digest: str, holders: Sequence[Holder], errors: list[str]) -> Path:
-        busy: list[float] = []
+        retry_delays_s: list[float] = []
         unreachable: list[str] = []
-        answered: list[Holder] = []
+        busy_holders: list[Holder] = []
         for name, address in holders:
             if self._excluded_until_s.get((digest, name), 0.0) > self.clock_s():
-                errors.append(f"{name} delivered other bytes a while ago and is not asked")
+                errors.append(f"{name} was skipped because it recently sent a corrupt copy")
                 continue
             if wait_s := self.backoff.wait_s(name):
-                errors.append(f"{name} did not answer lately and is left alone for {wait_s:.0f} s")
+                errors.append(f"{name} was recently unreachable and is skipped for another {wait_s:.0f} s")
                 unreachable.append(name)
                 continue
             try:
                 return await self._from_one(digest, name, partial(self._ask, digest, address, {SPREAD_HEADER: "1"}))
             except BusyError as error:
-                busy.append(error.retry_after_s)
-                answered.append((name, address))
+                retry_delays_s.append(error.retry_after_s)
+                busy_holders.append((name, address))
                 errors.append(f"{name}: {error}")
             except httpx.TransportError as error:
                 self.backoff.failed(name)
@@ -245,16 +245,16 @@ class Transfers:
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
             except (httpx.HTTPError, httpx.InvalidURL, BlobError) as error:
                 errors.append(f"{name} at {address}: {str(error) or type(error).__name__}")
-        if len(answered) == 1 and unreachable:
-            # It refused because there are other holders, but we cannot reach them.
-            ((name, address),) = answered
+        if len(busy_holders) == 1 and unreachable:
+            # The only reachable holder declined in favor of unreachable holders. Retry without the spread header.
+            ((name, address),) = busy_holders
             try:
                 return await self._from_one(digest, name, partial(self._ask, digest, address, {}))
             except BusyError:
                 pass
             except (httpx.HTTPError, BlobError) as error:
                 errors.append(f"{name}: {str(error) or type(error).__name__}")
-        raise FetchFailed(_failure(digest, errors), min(busy, default=0.0), bool(unreachable))
+        raise FetchFailed(_failure(digest, errors), min(retry_delays_s, default=0.0), bool(unreachable))
 
     def _order(self, digest: str, holders: Sequence[Holder]) -> list[Holder]:
         def rank(holder: Holder) -> bytes:
@@ -263,27 +263,27 @@ class Transfers:
         return sorted((h for h in holders if h[0] != self.peer), key=rank)
 
     @asynccontextmanager
-    async def _ask(self, digest: str, address: str, headers: Mapping[str, str], have: int) -> AsyncIterator[Rest]:
-        """A holder as a source. Raises BlobError, BusyError and httpx.HTTPError."""
+    async def _ask(self, digest: str, address: str, headers: Mapping[str, str], offset: int) -> AsyncIterator[Rest]:
+        """Request a file from a holder, as a download `Source`. Raises BlobError, BusyError and httpx.HTTPError."""
         url = f"{address.rstrip('/')}/artifacts/{digest}"
-        async with self.http.stream("GET", url, headers={**rest_headers(have), **headers}) as response:
+        async with self.http.stream("GET", url, headers={**rest_headers(offset), **headers}) as response:
             if response.status_code in (httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.TOO_MANY_REQUESTS):
                 raise BusyError(_retry_after_s(response))
             if response.status_code not in (httpx.codes.OK, httpx.codes.PARTIAL_CONTENT):
-                raise BlobError(f"it answered {response.status_code} to GET {url}")
-            yield rest_in(response, have)
+                raise BlobError(f"GET {url} returned HTTP {response.status_code}")
+            yield rest_in(response, offset)
 
     async def _from_one(self, digest: str, name: str, source: Source) -> Path:
-        one = self.under_way[digest]
+        download = self.under_way[digest]
         try:
-            await one.fetch(digest, source)
+            await download.fetch(digest, source)
         except (FileTooLarge, WrongDigest):
             log.error("event=wrong_bytes digest=%s holder=%s", digest, name)
             self.wrong.add((digest, name))
             self._excluded_until_s[digest, name] = self.clock_s() + WRONG_BYTES_S
             self.to_report.set()
             raise
-        await self.blobs.run(self.blobs.add_verified, one.path, digest)
+        await self.blobs.run(self.blobs.add_verified, download.path, digest)
         self.backoff.answered(name)
         self.fetched_files += 1
         return self.blobs.location(digest)
@@ -303,4 +303,4 @@ class Transfers:
 
 
 def _failure(digest: str, errors: Sequence[str]) -> str:
-    return f"the file {digest} could not be fetched: " + ("; ".join(errors) or "no live node holds it")
+    return f"cannot fetch artifact {digest}: " + ("; ".join(errors) or "no live node has a copy")

@@ -1,4 +1,7 @@
-"""Copies, links and deletions of files and folders. Also sent to SSH hosts, so it runs on Python 3.8 alone."""
+"""Copies, links and deletes files and directories.
+
+This file is also sent to SSH hosts, so it must run on Python 3.8 with only the standard library.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,14 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-#: how every SQLite database begins
+#: The header at the start of every SQLite database.
 SQLITE = b"SQLite format 3\0"
 
 
 class NotInstalled(Exception):  # noqa: N818
-    """The machine lacks what a template names: its tree, its Python or its program.
+    """The source tree, Python interpreter or program that a template requires is missing from this machine.
 
-    It is there once one of `paths` is; they are empty when that cannot be seen from here.
+    The requirement is met once any of `paths` exists. `paths` is empty if that cannot be checked from this machine.
     """
 
     def __init__(self, text: str, paths: Sequence[str] = ()) -> None:
@@ -26,35 +29,37 @@ class NotInstalled(Exception):  # noqa: N818
 
 
 def copy_tree(tree: str, target: Path, leave_out: Sequence[str] = ()) -> None:
-    """Copy a directory without .git and what fits a pattern in `leave_out`. Raises NotInstalled and OSError.
+    """Copy a directory, excluding .git and paths that match `leave_out`. Raises NotInstalled and OSError.
 
-    Python's bytecode comes along: compiling a large project takes seconds at every start. What another program is just
-    writing of it, under a name such as `x.pyc.1234`, may be gone in a moment.
+    Python bytecode is copied, because recompiling a large project would add seconds to every start. Temporary bytecode
+    files such as `x.pyc.1234` are skipped, because another process may rename them during the copy.
     """
     if not Path(tree).is_dir():
-        text = f"the template's tree {tree} is no directory on {platform.node()}; put the programs there"
+        text = f"the template's tree {tree} is not a directory on {platform.node()}; install the programs there"
         raise NotInstalled(text, [tree])
 
     def ignored(folder: str, names: list[str]) -> list[str]:
-        below = Path(folder).relative_to(tree)
+        relative_dir = Path(folder).relative_to(tree)
         return [
             name
             for name in names
-            if name == ".git" or ".pyc." in name or any(fnmatchcase(str(below / name), one) for one in leave_out)
+            if name == ".git"
+            or ".pyc." in name
+            or any(fnmatchcase(str(relative_dir / name), pattern) for pattern in leave_out)
         ]
 
     try:
         shutil.copytree(tree, target, symlinks=True, ignore=ignored)
     except shutil.Error as error:
-        # It is one long list of (source, target, reason).
-        raise OSError(f"{tree} could not be copied: {error.args[0][0][2]}") from error
+        # shutil.Error holds a long list of (source, target, reason) tuples. Report only the first reason.
+        raise OSError(f"cannot copy {tree}: {error.args[0][0][2]}") from error
 
 
 def link_or_copy_input(source: Path, target: Path) -> None:
-    """Link a stored file into a job directory; copy it when it is a SQLite database. Raises OSError.
+    """Link a stored file into a job directory, or copy it if it is a SQLite database. Raises OSError.
 
-    A program that only reads a database may still change it (its journal mode, a missing table), and through a link it
-    would change the store.
+    A program that only queries a database may still modify it, for example by changing the journal mode or creating a
+    missing table. Through a hard link, that would corrupt the stored artifact.
     """
     with source.open("rb") as file:
         is_database = file.read(len(SQLITE)) == SQLITE
@@ -65,7 +70,7 @@ def link_or_copy_input(source: Path, target: Path) -> None:
 
 
 def link_or_copy(source: Path, target: Path) -> None:
-    """Make a hard link, or a copy where the file system allows none. Raises OSError."""
+    """Create a hard link, or a copy if the file system does not allow the link. Raises OSError."""
     try:
         os.link(source, target)
     except FileExistsError:
@@ -75,13 +80,13 @@ def link_or_copy(source: Path, target: Path) -> None:
 
 
 def _copy(source: Path, target: Path) -> None:
-    beside = target.with_name(target.name + ".partial")
-    shutil.copyfile(source, beside)
-    beside.replace(target)
+    temporary = target.with_name(target.name + ".partial")
+    shutil.copyfile(source, temporary)
+    temporary.replace(target)
 
 
 def remove_tree(folder: Path) -> None:
-    """Delete a directory, also what a program made read-only. What cannot be deleted stays."""
+    """Delete a directory tree, including read-only directories. Entries that cannot be deleted are ignored."""
     shutil.rmtree(folder, ignore_errors=True)
     if folder.is_symlink() or not folder.is_dir():
         return
@@ -89,7 +94,7 @@ def remove_tree(folder: Path) -> None:
         folder.chmod(0o700)
     for root, names, _ in os.walk(folder):
         for path in (Path(root) / name for name in names):
-            if not path.is_symlink():  # its target is not ours
+            if not path.is_symlink():  # A link's target may be outside the tree.
                 with contextlib.suppress(OSError):
                     path.chmod(0o700)
     shutil.rmtree(folder, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Limits of transfers: back-off per node, bandwidth, and uploads at a time."""
+"""Transfer limits: per-node backoff, bandwidth and concurrent uploads."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from contextlib import contextmanager
 from executors.backoff import Backoff
 from statemachine.settings import Artifacts
 
-#: the uploads of a file within this time count towards a holder's share
+#: Uploads of a file within this time window count towards the node's limit of `copies_per_holder`.
 WINDOW_S = 600.0
-#: a node that has fetched a file is known as its holder after this time at the latest
+#: The longest time that the cluster takes to learn that a node has fetched a file.
 SETTLE_S = 15.0
-#: a refused client should come back after this time
+#: The retry delay that is sent to a client whose download request was declined.
 RETRY_S = 1
 
 
 class PeerBackoff:
-    """Leaves nodes, hosts and object stores alone for a while after they failed, longer each time."""
+    """Tracks an increasing retry delay for each node, SSH host or object store that has failed."""
 
     def __init__(
         self,
@@ -44,17 +44,20 @@ class PeerBackoff:
         self._until_s.pop(name, None)
 
     def wait_s(self, name: str) -> float:
-        """Seconds until it may be asked again; 0 when it may be asked now."""
+        """Return the seconds until `name` may be contacted again, or 0 if it may be contacted now."""
         return max(0.0, self._until_s.get(name, 0.0) - self._clock_s())
 
     def clear(self) -> None:
-        """Forget all failures, as after an operator's order to try again."""
+        """Clear all recorded failures, for example when an operator requests a retry."""
         self._failures.clear()
         self._until_s.clear()
 
 
 class RateLimiter:
-    """Limits the bandwidth of all transfers of a node in one direction; 0: no limit. Belongs to one event loop."""
+    """Limits a node's total transfer bandwidth in one direction. A rate of 0 means no limit.
+
+    Use an instance from a single event loop.
+    """
 
     def __init__(
         self,
@@ -65,11 +68,11 @@ class RateLimiter:
         self.bytes_per_s = bytes_per_s
         self._clock_s = clock_s
         self._sleep = sleep
-        #: when the bytes admitted so far are within the rate
+        #: The time by which all bytes admitted so far will have been sent at the configured rate.
         self._paid_s = 0.0
 
     async def take(self, size_bytes: int) -> None:
-        """Wait until this many more bytes are within the rate."""
+        """Wait until another `size_bytes` can be transferred without exceeding the rate."""
         if self.bytes_per_s <= 0:
             return
         now = self._clock_s()
@@ -88,31 +91,31 @@ class RunningUpload:
 
 
 class UploadLimiter:
-    """Limits the uploads of a node at a time, and how often it sends the same file.
+    """Limits a node's concurrent uploads, and how many times the node sends the same file.
 
-    A holder sends a file `copies_per_holder` times, then clients must ask the nodes that got it. So fifty nodes get a
-    file in four steps, and no holder sends it more than three times. Belongs to one event loop.
+    After a node has sent a file `copies_per_holder` times, clients must fetch it from the nodes that received it. With
+    a limit of 3, a file reaches 50 nodes in 4 rounds. Use an instance from a single event loop.
     """
 
     def __init__(self, clock_s: Callable[[], float] = time.monotonic) -> None:
-        #: bandwidth of all uploads together
+        #: Limits the combined bandwidth of all uploads.
         self.limiter = RateLimiter()
         self._clock_s = clock_s
         self._sending: Counter[str] = Counter()
-        #: by digest: (end, bytes) of finished uploads
+        #: The (end time, bytes sent) of finished uploads, by digest.
         self._sent: dict[str, deque[tuple[float, int]]] = {}
         self.refused = 0
         self.sent_bytes = 0
 
     @property
     def sending(self) -> int:
-        """Uploads in progress."""
+        """The number of uploads in progress."""
         return self._sending.total()
 
     def admits(self, digest: str, size_bytes: int, others: int, rules: Artifacts, *, spread: bool) -> bool:
-        """Whether an upload may begin. `others` is the number of other live holders.
+        """Return whether an upload may start. `others` is the number of other live nodes that store the file.
 
-        For a client that cannot ask another holder (`spread` is false), only the number of uploads at a time counts.
+        If the client cannot try another node (`spread` is false), only the limit on concurrent uploads applies.
         """
         allowed = self.sending < rules.uploads_per_holder and not (
             spread and self._shared(digest, size_bytes, others, rules)
@@ -121,33 +124,35 @@ class UploadLimiter:
         return allowed
 
     def _shared(self, digest: str, size_bytes: int, others: int, rules: Artifacts) -> bool:
-        """Whether this node has sent its share of the file and others have it, or will have it soon."""
+        """Return whether this node has sent its share of a file's copies, and other nodes have or will soon have it."""
         now = self._clock_s()
-        ended = self._sent.get(digest, deque())
-        while ended and now - ended[0][0] > WINDOW_S:
-            ended.popleft()
-        coming = self._sending[digest] + sum(now - at <= SETTLE_S for at, _ in ended)
-        copies = self._sending[digest] + sum(size for _, size in ended) / max(size_bytes, 1)
-        return bool(others or coming) and copies > rules.copies_per_holder - 1
+        finished_uploads = self._sent.get(digest, deque())
+        while finished_uploads and now - finished_uploads[0][0] > WINDOW_S:
+            finished_uploads.popleft()
+        pending_holders = self._sending[digest] + sum(
+            now - finished_s <= SETTLE_S for finished_s, _ in finished_uploads
+        )
+        copies = self._sending[digest] + sum(size for _, size in finished_uploads) / max(size_bytes, 1)
+        return bool(others or pending_holders) and copies > rules.copies_per_holder - 1
 
     @contextmanager
     def transfer(self, digest: str) -> Iterator[RunningUpload]:
-        """Count one upload."""
-        one = RunningUpload()
+        """Track one upload for the duration of the block."""
+        upload = RunningUpload()
         self._sending[digest] += 1
         try:
-            yield one
+            yield upload
         finally:
             self._sending[digest] -= 1
-            self.sent_bytes += one.sent_bytes
-            if one.sent_bytes:
-                self._sent.setdefault(digest, deque(maxlen=1_000)).append((self._clock_s(), one.sent_bytes))
+            self.sent_bytes += upload.sent_bytes
+            if upload.sent_bytes:
+                self._sent.setdefault(digest, deque(maxlen=1_000)).append((self._clock_s(), upload.sent_bytes))
             if not self._sending[digest]:
                 del self._sending[digest]
             self._forget()
 
     def _forget(self) -> None:
-        """Forget files that were not requested for a long time."""
+        """Drop the history of files that have not been uploaded recently, once the history is large."""
         if len(self._sent) > 10_000:
-            horizon = self._clock_s() - WINDOW_S
-            self._sent = {digest: ended for digest, ended in self._sent.items() if ended[-1][0] > horizon}
+            cutoff_s = self._clock_s() - WINDOW_S
+            self._sent = {digest: uploads for digest, uploads in self._sent.items() if uploads[-1][0] > cutoff_s}

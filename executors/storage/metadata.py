@@ -10,15 +10,15 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.schema.models import Derivation, Model
 
 FORMAT = 1
-#: the number of leading bytes that `detect_format` needs
+#: The number of leading bytes that `detect_format` needs.
 HEAD_BYTES = 16
 _SIGNATURES = {b"SQLite format 3": "sqlite", b"PK\x03\x04": "zip", b"\x1f\x8b": "gzip", b"\x80": "pickle", b"{": "json"}
 
 
 class ArtifactMetadata(Struct, frozen=True):
-    """A file's records in the cluster that owned it. Files that release 0.3.0 or earlier stored have no `artifact`."""
+    """The records that a file's owning cluster kept about it. Files from release 0.3.0 or earlier lack `artifact`."""
 
-    #: empty if unknown
+    #: The ID of the owning cluster, or empty if unknown.
     cluster_id: str
     artifact: Artifact | None = None
     model: Model | None = None
@@ -31,10 +31,10 @@ class Orphan(Struct, frozen=True):
 
     digest: str
     size_bytes: int
-    #: wall time of its last use on a node, or of its upload to a bucket
+    #: The wall-clock time at which the file was last used on a node, or uploaded to a bucket.
     modified_ms: int
     metadata: ArtifactMetadata
-    #: detected from the first bytes, only for files without an `artifact` in their metadata
+    #: The format detected from the file's first bytes. Set only if the metadata has no `artifact`.
     file_format: str = ""
 
 
@@ -43,7 +43,7 @@ def encode(metadata: ArtifactMetadata) -> bytes:
 
 
 def decode(content: bytes) -> ArtifactMetadata:
-    """Decode metadata. Corrupt metadata, or that of a later format, belongs to an unknown cluster."""
+    """Decode metadata. Metadata that is corrupt or has a newer format is attributed to an unknown cluster."""
     try:
         metadata = msgspec.json.decode(content, type=ArtifactMetadata)
     except UNDECODABLE:

@@ -1,11 +1,11 @@
-"""Tracks which cluster owns the files of a node's store, and keeps the files of other clusters apart.
+"""Tracks which cluster owns the files in a node's store, and separates out the files of other clusters (orphans).
 
     <root>/cluster                  the ID of the cluster that owns the files in <root>/ab/; empty if unknown
-    <root>/ab/abcdef....json        the metadata of a file, which names the cluster that last listed it
+    <root>/ab/abcdef....json        a file's metadata, which identifies the cluster that last listed the file
     <root>/orphans/abcdef...        a file of another cluster, with its metadata in abcdef....json
 
-Orphans are outside the directories that eviction and garbage collection read, in this release and in earlier ones, so
-they also survive a downgrade.
+Orphans are kept outside the directories that eviction and garbage collection scan. Earlier releases do not scan the
+orphans directory either, so orphans also survive a downgrade.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
 class StoreOwnership:
-    """All methods block on the disk and raise OSError."""
+    """Reads and updates the ownership records of a store. All methods block on disk I/O and can raise OSError."""
 
     def __init__(self, blobs: BlobStore) -> None:
         self._blobs = blobs
@@ -43,7 +43,7 @@ class StoreOwnership:
         sync_directory(self._blobs.root)
 
     def inherit(self, previous_id: str, cluster_id: str) -> None:
-        """Record the owner before the node joins `cluster_id`. `previous_id` is the cluster in which it last ran."""
+        """Record the store's owner before the node joins `cluster_id`. `previous_id` is the node's previous cluster."""
         if not self._owner_file.exists():
             self.set_owner(previous_id)
         elif self.owner() == cluster_id and previous_id not in ("", cluster_id):
@@ -51,18 +51,19 @@ class StoreOwnership:
             self.set_owner("")
 
     def write_metadata(self, digest: str, record: ArtifactMetadata) -> None:
-        """Store metadata next to a file, unless it is already there."""
+        """Write a stored file's metadata next to it, unless identical metadata is already there."""
         path, content = metadata_path(self._blobs.location(digest)), metadata.encode(record)
         if self._blobs.path(digest) is None or _read(path) == content:
             return
         if record.model is not None:
             write_atomically(path, content)
         else:
-            # Not flushed: an upgrade writes tens of thousands of these, and the next start repairs a torn one.
+            # Skip the sync, because an upgrade writes tens of thousands of these files and the next start repairs any
+            # partial write.
             path.write_bytes(content)
 
     def foreign(self, digests: Iterable[str], cluster_id: str) -> set[str]:
-        """Return those unlisted files that were not stored or registered under `cluster_id`."""
+        """Return the `digests`, all unknown to the cluster, that were not stored or registered under `cluster_id`."""
         owner = self.owner()
 
         def is_foreign(digest: str) -> bool:
@@ -74,7 +75,7 @@ class StoreOwnership:
         return set(filter(is_foreign, digests))
 
     def set_aside(self, digests: Iterable[str]) -> None:
-        """Move files and their metadata to the directory of orphans."""
+        """Move files and their metadata to the orphans directory."""
         owner, directory = self.owner(), self._blobs.orphans
         directory.mkdir(exist_ok=True)
         for digest in digests:
@@ -109,7 +110,7 @@ class StoreOwnership:
         return set(filter(_DIGEST.fullmatch, names))
 
     def describe(self, digests: Iterable[str]) -> list[Orphan]:
-        """Return the size and metadata of those orphans that still exist."""
+        """Return the size and metadata of each given orphan that still exists."""
         orphans = []
         for digest in digests:
             path = self._blobs.orphans / digest

@@ -1,14 +1,14 @@
-"""Content-addressed file store: files are named by the sha256 of their bytes.
+"""A content-addressed file store, in which each file is named by its SHA-256 digest.
 
-    <root>/ab/abcdef...     a complete, verified file, read-only; its mtime is the time of its last use
-    <root>/ab/abcdef....json  its metadata; see `ownership`, also for <root>/cluster and <root>/orphans
-    <root>/partial/...      files being written, fetched or received; an interrupted fetch continues there
-    <root>/quarantine/...   damaged copies, kept for a while for inspection
+    <root>/ab/abcdef...       a complete, verified, read-only file; its mtime is the time of its last use
+    <root>/ab/abcdef....json  the file's metadata; see `ownership`, which also covers cluster and orphans/
+    <root>/partial/...        files being written, fetched or received; interrupted fetches resume from here
+    <root>/quarantine/...     corrupt copies, kept temporarily for inspection
 
-A file gets its final name by one rename, after its bytes were verified and flushed, and never changes.
+A file gets its final name through a single rename after it has been verified and synced. It never changes afterwards.
 
-A copy that the cluster counts on is deleted in three steps: `begin_delete`, the release in the log, `finish_delete`.
-The last one deletes nothing when the file was stored or pinned again in the meantime.
+Deleting a copy that the cluster relies on takes three steps: call `begin_delete`, release the copy in the Raft log, and
+call `finish_delete`. The last step deletes nothing if the file was stored or pinned again in the meantime.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from executors.threads import on_thread
 P = ParamSpec("P")
 T = TypeVar("T")
 
-#: damaged copies are kept for this time
+#: How long corrupt copies are kept in quarantine.
 QUARANTINE_S = 7 * 86_400.0
-#: unfinished files are kept at least this long, so that their transfer can continue
+#: Partial files are kept at least this long, so that their transfer can resume.
 PARTIAL_S = 3600.0
 _HEX = frozenset("0123456789abcdef")
 
 
 class BlobError(Exception):
-    """Base of the errors of the file store and its transfers."""
+    """The base class for errors from the file store and file transfers."""
 
 
 class WrongDigest(BlobError):  # noqa: N818
@@ -52,12 +52,12 @@ class WrongDigest(BlobError):  # noqa: N818
 
 
 class FileTooLarge(BlobError):  # noqa: N818
-    """More bytes than announced or allowed."""
+    """A file is larger than its declared or permitted size."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoredFile:
-    """A file in the store; `used_s` is the wall time of its last use."""
+    """A file in the store. `used_s` is the wall-clock time of its last use."""
 
     digest: str
     size_bytes: int
@@ -70,18 +70,18 @@ def metadata_path(file: Path) -> Path:
 
 
 class HashedFile:
-    """A file that is being written, and the hash of its bytes. For one thread at a time."""
+    """A file that is hashed as it is written. Only one thread may use it at a time."""
 
-    def __init__(self, path: Path, most: int | None = None) -> None:
-        """It may get `most` bytes; none or 0: any number."""
+    def __init__(self, path: Path, max_bytes: int | None = None) -> None:
+        """Open the file for appending, with an optional size limit in bytes. A limit of None or 0 means no limit."""
         self.path = path
         self.size_bytes = 0
-        self._most = most
+        self._most = max_bytes
         self._hash = hashlib.sha256()
         self._file = path.open("a+b", buffering=0)
 
     def go_on_at(self, size_bytes: int) -> None:
-        """Keep the first bytes, and read them unless they were written here."""
+        """Truncate the file to `size_bytes`, and rehash the remaining bytes unless the hash already covers them."""
         self._file.truncate(size_bytes)
         if size_bytes != self.size_bytes:
             self._file.seek(0)
@@ -89,13 +89,13 @@ class HashedFile:
             self.size_bytes = size_bytes
 
     def write(self, data: bytes | bytearray) -> None:
-        """Append bytes. Raises TooLarge and OSError."""
+        """Append bytes. Raises FileTooLarge and OSError."""
         if self._most and self.size_bytes + len(data) > self._most:
-            raise FileTooLarge(f"the file has more than the {self._most} bytes it may have")
-        with memoryview(data) as rest:
-            done = 0
-            while done < len(rest):
-                done += self._file.write(rest[done:])
+            raise FileTooLarge(f"the file exceeds the size limit of {self._most} bytes")
+        with memoryview(data) as view:
+            written = 0
+            while written < len(view):
+                written += self._file.write(view[written:])
         self._hash.update(data)
         self.size_bytes += len(data)
 
@@ -107,18 +107,18 @@ class HashedFile:
 
 
 class BlobWriter(HashedFile):
-    """Writes one file into the store; `commit` or `abandon` ends it."""
+    """Writes one file into the store. Finish by calling `commit` or `abandon`."""
 
-    def __init__(self, store: BlobStore, path: Path, most: int | None) -> None:
-        super().__init__(path, most)
+    def __init__(self, store: BlobStore, path: Path, max_bytes: int | None) -> None:
+        super().__init__(path, max_bytes)
         self._store = store
 
     def commit(self, expected: str | None = None) -> str:
-        """Make the file part of the store; returns its digest. Raises WrongDigest and OSError."""
+        """Add the written file to the store and return its digest. Raises WrongDigest and OSError."""
         digest = self.digest()
         if expected is not None and digest != expected:
             self.abandon()
-            raise WrongDigest(f"the bytes have the digest {digest}, not {expected}; send the file again")
+            raise WrongDigest(f"digest mismatch: expected {expected}, got {digest}; send the file again")
         self.close()
         self._store.add_verified(self.path, digest)
         return digest
@@ -129,27 +129,28 @@ class BlobWriter(HashedFile):
 
 
 class BlobStore:
-    """The file store of one node. All methods but `run` may be called on any thread and block on the disk."""
+    """A node's file store. All methods except `run` are thread-safe and block on disk I/O."""
 
     def __init__(self, root: Path, pool: Executor | None = None, quota_bytes: int = 0) -> None:
         self.root = root
         self.partial = root / "partial"
         self.partial.mkdir(parents=True, exist_ok=True)
         self._quarantine = root / "quarantine"
-        #: the directory for files of other clusters; they count towards the quota but are never deleted here
+        #: The directory for files of other clusters. They count towards the quota, but this class never deletes them.
         self.orphans = root / "orphans"
-        #: files that this process has stored and whose metadata has not been written yet
+        #: Digests of files that this process has stored and whose metadata has not been written yet.
         self.undescribed: set[str] = set()
-        #: threads for hashing and writing; None: those of the event loop
+        #: The thread pool for hashing and writing. None selects the event loop's default executor.
         self.pool = pool
-        #: 0: no limit
+        #: The maximum total size of the store. 0 means no limit.
         self.quota_bytes = quota_bytes
-        #: size of all files: counted at the last listing, adjusted since
+        #: The total size of all files, measured at the last directory scan and updated incrementally since then.
         self.taken_bytes = 0
-        #: by digest: held by the one fetch that writes. The agents of a node and of its SSH hosts share one store.
+        #: A lock per digest, held by the fetch that writes the file. The agents for a node and its SSH hosts share a
+        #: store.
         self.fetching: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._pins: Counter[str] = Counter()
-        #: held while a file gets or loses its name
+        #: Held while a file is added to or removed from the store.
         self._names = Lock()
         self._deleting: set[str] = set()
 
@@ -158,18 +159,18 @@ class BlobStore:
         return await on_thread(self.pool, call, *args, **kwargs)
 
     def location(self, digest: str) -> Path:
-        """Where the file with this digest is or would be. Raises ValueError if it is not a digest."""
+        """Return the path for a digest, whether or not the file exists. Raises ValueError if the digest is invalid."""
         if len(digest) != 64 or not set(digest) <= _HEX:
-            raise ValueError(f"{digest!r} is no sha256 in lower-case hex")
+            raise ValueError(f"{digest!r} is not a valid SHA-256 digest (expected 64 lower-case hex digits)")
         return self.root / digest[:2] / digest
 
     def path(self, digest: str) -> Path | None:
-        """The file, or None when the store does not have it."""
+        """Return the path of a stored file, or None if the store does not have the file."""
         path = self.location(digest)
         return path if path.is_file() else None
 
     def touch(self, digest: str) -> Path | None:
-        """Like `path`, and marks the file as used now; eviction starts with the least recently used."""
+        """Mark a file as just used and return its path, or None. Eviction removes least recently used files first."""
         path = self.path(digest)
         if path is not None:
             with contextlib.suppress(FileNotFoundError):
@@ -177,46 +178,46 @@ class BlobStore:
         return path
 
     def stored(self) -> list[StoredFile]:
-        """All files; reads the directories."""
-        found = []
+        """Scan the store and return all files."""
+        files = []
         for path in self._files():
             with contextlib.suppress(FileNotFoundError):
-                about = path.stat()
-                found.append(StoredFile(path.name, about.st_size, about.st_mtime))
-        return found
+                file_stat = path.stat()
+                files.append(StoredFile(path.name, file_stat.st_size, file_stat.st_mtime))
+        return files
 
     def digests(self) -> set[str]:
-        """The digests of all files; reads the directories."""
+        """Scan the store and return the digests of all files."""
         return {path.name for path in self._files()}
 
     def used_bytes(self) -> int:
-        """Size of all files, unfinished ones and orphans included; reads the directories."""
+        """Scan the store and return the total size of all files, including partial files and orphans."""
         other_bytes = 0
         for path in (*self.partial.iterdir(), *self.orphans.glob("?" * 64)):
             with contextlib.suppress(FileNotFoundError):
                 other_bytes += path.stat().st_size
-        self.taken_bytes = other_bytes + sum(one.size_bytes for one in self.stored())
+        self.taken_bytes = other_bytes + sum(file.size_bytes for file in self.stored())
         return self.taken_bytes
 
     def _files(self) -> Iterator[Path]:
         return (f for d in self.root.iterdir() if len(d.name) == 2 for f in d.iterdir() if len(f.name) == 64)
 
     def writer(self, most: int | None = None) -> BlobWriter:
-        """Begin a file whose digest is not known yet, of at most `most` bytes."""
+        """Start writing a file whose digest is not yet known, with an optional size limit in bytes."""
         handle, name = tempfile.mkstemp(prefix="write-", dir=self.partial)
         os.close(handle)
         return BlobWriter(self, Path(name), most)
 
     def add(self, data: bytes) -> str:
-        """Store some bytes; returns their digest."""
+        """Store `data` as a file and return its digest."""
         writer = self.writer()
         writer.write(data)
         return writer.commit()
 
     def adopt(self, source: Path) -> tuple[str, int]:
-        """Hash a local file and link it into the store; returns digest and size. Raises OSError.
+        """Hash a local file, link it into the store, and return its digest and size. Raises OSError.
 
-        The source must not be written to afterwards: it may be the same file.
+        Do not modify the source afterwards, because the stored file may be a hard link to it.
         """
         with source.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
@@ -228,18 +229,18 @@ class BlobStore:
         return digest, size
 
     def _reuse(self, digest: str) -> bool:
-        """Whether the store has the file; if so, a deletion that has begun is called off."""
+        """Return whether the store already has the file, and cancel any pending deletion of it."""
         with self._names:
             self._deleting.discard(digest)
             try:
-                self.location(digest).chmod(0o444)  # renews its change time, by which `sweep` tells its age
+                self.location(digest).chmod(0o444)  # Updates the ctime, which `sweep` uses as the file's age.
             except FileNotFoundError:
                 return False
             self.undescribed.add(digest)
             return self.touch(digest) is not None
 
     def add_verified(self, partial: Path, digest: str) -> None:
-        """Flush a verified unfinished file and move it to its final name."""
+        """Sync a verified partial file and move it to its final name."""
         with partial.open("rb") as file:
             sync_descriptor(file.fileno())
         final = self.location(digest)
@@ -255,7 +256,7 @@ class BlobStore:
         sync_directory(final.parent)
 
     def begin_delete(self, digest: str) -> bool:
-        """Begin to delete a file; false when it is pinned. Follow with `finish_delete` or `cancel_delete`."""
+        """Start deleting a file, or return False if it is pinned. Follow with `finish_delete` or `cancel_delete`."""
         with self._names:
             if self._pins[digest] > 0:
                 return False
@@ -263,7 +264,10 @@ class BlobStore:
             return True
 
     def finish_delete(self, digest: str) -> bool:
-        """Delete a file that the log released; false when it was stored or pinned again since `begin_delete`."""
+        """Delete a file after its release is committed to the Raft log.
+
+        Return False, and keep the file, if it was stored or pinned again since `begin_delete`.
+        """
         with self._names:
             if digest not in self._deleting or self._pins[digest] > 0:
                 return False
@@ -307,17 +311,17 @@ class BlobStore:
             self._deleting.discard(digest)
 
     def quarantine(self, digest: str) -> Path | None:
-        """Move a damaged copy out of the store; returns its new path."""
+        """Move a corrupt copy to the quarantine directory and return its new path, or None if the file is missing."""
         self._quarantine.mkdir(exist_ok=True)
-        aside = self._quarantine / f"{digest}-{time.time_ns()}"
+        quarantine_path = self._quarantine / f"{digest}-{time.time_ns()}"
         try:
             with self._names:
-                self.location(digest).rename(aside)
+                self.location(digest).rename(quarantine_path)
         except FileNotFoundError:
             return None
         sync_directory(self.location(digest).parent)
-        os.utime(aside)
-        return aside
+        os.utime(quarantine_path)
+        return quarantine_path
 
     @contextmanager
     def pinned(self, digests: Collection[str]) -> Iterator[None]:
@@ -331,7 +335,7 @@ class BlobStore:
                 self._pins.subtract(digests)
 
     def unreferenced(self, named: Collection[str], min_age_s: float) -> list[str]:
-        """Unpinned files that are not in `named` and older than `min_age_s`; blocks."""
+        """Return the digests of unpinned files that are not in `named` and are older than `min_age_s`. Blocks."""
         return [path.name for path in self._files() if path.name not in named and self._spare(path, min_age_s)]
 
     def _spare(self, path: Path, min_age_s: float) -> bool:
@@ -340,16 +344,17 @@ class BlobStore:
         return False
 
     def sweep(self, unreferenced: Collection[str], min_age_s: float) -> list[str]:
-        """Delete those of `unreferenced` that are still unpinned and older than `min_age_s`; blocks.
+        """Delete the files in `unreferenced` that are still unpinned and older than `min_age_s`. Blocks.
 
-        Also deletes old unfinished and quarantined files, and metadata without a file. Returns the deleted digests.
+        Old partial files, old quarantined files and metadata without a file are also deleted. Return the deleted
+        digests.
         """
-        gone, now = [], time.time()
+        deleted, now = [], time.time()
         for digest in unreferenced:
             with self._names:
                 if self._spare(self.location(digest), min_age_s):
                     self._unlink(digest)
-                    gone.append(digest)
+                    deleted.append(digest)
         for path in self.root.glob("??/*.json"):
             file = path.with_suffix("")
             with self._names, contextlib.suppress(FileNotFoundError):
@@ -360,4 +365,4 @@ class BlobStore:
                 with contextlib.suppress(FileNotFoundError):
                     if now - path.stat().st_mtime >= age_s:
                         path.unlink()
-        return gone
+        return deleted

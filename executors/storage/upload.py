@@ -1,6 +1,6 @@
-"""Uploading a file to another node in pieces: the sender and the receiver.
+"""The sending and receiving sides of chunked file uploads between nodes.
 
-Files are normally fetched by the node that wants them. A node that nobody can reach sends them instead.
+A node normally fetches the files that it needs. A node that cannot accept connections uploads its files instead.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from executors.storage.store import BlobError, BlobStore, FileTooLarge, WrongDig
 from statemachine.artifacts.replication import Copy
 from statemachine.errors import UNDECODABLE
 
-#: bytes in one request: the most that is lost when a connection through a proxy breaks
+#: The number of bytes per request, which is the most that must be resent if a proxied connection breaks.
 PIECE_BYTES = 8 * 1024 * 1024
-#: the upload fails after this many answers without progress
+#: An upload fails after this many consecutive responses without progress.
 TRIES = 4
-#: an unfinished file that has not grown for this time does not count towards the limit of uploads
+#: A partial file that has not grown for this long no longer counts towards the limit on concurrent uploads.
 ABANDONED_S = 120.0
 
 
 class UploadFailed(BlobError):  # noqa: N818
-    """The file could not be sent; the text contains the target's answer."""
+    """The file could not be uploaded. The message includes the target node's response."""
 
 
 class UploadProgress(Struct, frozen=True):
@@ -42,13 +42,13 @@ class UploadProgress(Struct, frozen=True):
 
 
 class Uploader:
-    """The sending side. Belongs to one event loop."""
+    """Uploads files to other nodes. Use an instance from a single event loop."""
 
     def __init__(self, transfers: Transfers) -> None:
         self._transfers = transfers
 
     async def send(self, path: Path, copy: Copy) -> None:
-        """Send what the target lacks of a file; returns when the target has stored and verified it.
+        """Upload the part of a file that the target is missing, and wait until the target has verified and stored it.
 
         Raises UploadFailed and OSError.
         """
@@ -66,33 +66,35 @@ class Uploader:
 
     async def _send(self, path: Path, url: str, copy: Copy) -> None:
         http = self._transfers.http
-        at = self._read(await http.get(f"{url}/upload"), url)
-        idle = 0
-        while not at.stored:
-            if at.received_bytes > copy.size_bytes or idle >= TRIES:
-                raise UploadFailed(f"{copy.target} takes nothing more of {copy.digest} after {at.received_bytes} bytes")
-            data = await self._piece(path, at.received_bytes)
+        progress = self._read(await http.get(f"{url}/upload"), url)
+        stalled_attempts = 0
+        while not progress.stored:
+            if progress.received_bytes > copy.size_bytes or stalled_attempts >= TRIES:
+                raise UploadFailed(
+                    f"upload of {copy.digest} to {copy.target} stalled at byte {progress.received_bytes}"
+                )
+            data = await self._piece(path, progress.received_bytes)
             await self._transfers.limiter.take(len(data))
-            first, before = at.received_bytes, at
-            part = f"{first}-{first + len(data) - 1}" if data else "*"
-            headers = {"Content-Range": f"bytes {part}/{copy.size_bytes}"}
-            answer = await http.put(url, content=data, headers=headers)
-            if answer.status_code == httpx.codes.CONFLICT:
-                answer = await http.get(f"{url}/upload")
-            at = self._read(answer, url)
-            idle = idle + 1 if at.received_bytes <= before.received_bytes else 0
+            offset, previous = progress.received_bytes, progress
+            byte_range = f"{offset}-{offset + len(data) - 1}" if data else "*"
+            headers = {"Content-Range": f"bytes {byte_range}/{copy.size_bytes}"}
+            response = await http.put(url, content=data, headers=headers)
+            if response.status_code == httpx.codes.CONFLICT:
+                response = await http.get(f"{url}/upload")
+            progress = self._read(response, url)
+            stalled_attempts = stalled_attempts + 1 if progress.received_bytes <= previous.received_bytes else 0
 
     def _read(self, response: httpx.Response, url: str) -> UploadProgress:
         if response.status_code not in (200, 201, 202):
             raise UploadFailed(
-                f"it answered {response.status_code} to {response.request.method} {url}: {_detail(response)}"
+                f"{response.request.method} {url} returned HTTP {response.status_code}: {_detail(response)}"
             )
         if response.status_code == 201:
             return UploadProgress(0, True)
         try:
             return msgspec.json.decode(response.content, type=UploadProgress)
         except UNDECODABLE as error:
-            raise UploadFailed(f"it answered {response.status_code} to {url} with something else: {error}") from error
+            raise UploadFailed(f"{url} returned HTTP {response.status_code} with an invalid body: {error}") from error
 
     async def _piece(self, path: Path, start: int) -> bytes:
         def read() -> bytes:
@@ -115,78 +117,78 @@ class QuotaExceeded(BlobError):  # noqa: N818
 
 
 class WrongOffset(BlobError):  # noqa: N818
-    """The piece does not continue the unfinished file."""
+    """A chunk does not start at the end of the partial file."""
 
     def __init__(self, received_bytes: int) -> None:
-        super().__init__(f"{received_bytes} bytes are here; the next piece begins there")
+        super().__init__(f"wrong chunk offset; the next chunk must start at byte {received_bytes}")
         self.received_bytes = received_bytes
 
 
 class UploadBusy(BlobError):  # noqa: N818
-    """The same file is being received from this sender, or too many others are."""
+    """This sender is already uploading the same file, or too many uploads are in progress."""
 
 
 class UploadReceiver:
-    """The receiving side. Each sender has its own unfinished file. Belongs to one event loop."""
+    """Receives uploads, keeping a separate partial file per sender. Use an instance from a single event loop."""
 
     def __init__(self, blobs: BlobStore, most: int = 64) -> None:
         self._blobs = blobs
-        #: files that are received at a time
-        self._most = most
+        #: The maximum number of concurrent uploads.
+        self._max_uploads = most
         self._writing: set[Path] = set()
 
     def received(self, digest: str, sender: str) -> int:
-        """How many bytes of a file this sender has sent; blocks on the disk."""
+        """Return how many bytes of a file have been received from this sender. Blocks on disk I/O."""
         path = self._path(digest, sender)
         return path.stat().st_size if path.exists() else 0
 
     def check_room(self, size_bytes: int) -> None:
-        """Raises QuotaExceeded."""
+        """Raise QuotaExceeded if another `size_bytes` would not fit within the store's quota."""
         blobs = self._blobs
         if blobs.quota_bytes and blobs.taken_bytes + size_bytes > blobs.quota_bytes:
             raise QuotaExceeded(
-                f"the file has {size_bytes} bytes, and the store's quota of {blobs.quota_bytes} is used up"
+                f"storing {size_bytes} more bytes would exceed the store's quota of {blobs.quota_bytes} bytes"
             )
 
     async def take(
         self, digest: str, sender: str, start: int, size_bytes: int, body: AsyncIterator[bytes]
     ) -> tuple[int, bool]:
-        """Append one piece; returns the bytes received so far, and whether the file is complete, verified and stored.
+        """Append one chunk. Return the bytes received so far, and whether the file is now verified and stored.
 
-        What came before the connection broke is kept.
-        Raises WrongOffset, UploadBusy, QuotaExceeded, TooLarge, WrongDigest and OSError.
+        If the connection breaks, the bytes received until then are kept. Raises WrongOffset, UploadBusy, QuotaExceeded,
+        FileTooLarge, WrongDigest and OSError.
         """
         path = self._path(digest, sender)
-        others = self._writing | await self._blobs.run(self._recent)
-        if path in self._writing or len(others - {path}) >= self._most:
-            raise UploadBusy("the same file is being received, or too many are; come back")
+        active_uploads = self._writing | await self._blobs.run(self._recent)
+        if path in self._writing or len(active_uploads - {path}) >= self._max_uploads:
+            raise UploadBusy("this file is already being uploaded, or too many uploads are in progress; retry later")
         self._writing.add(path)
         try:
-            have = await self._blobs.run(self.received, digest, sender)
-            if start != have:
-                raise WrongOffset(have)
-            self.check_room(size_bytes - have)
-            have = await self._append(path, size_bytes, body)
-            if have < size_bytes:
-                return have, False
+            received_bytes = await self._blobs.run(self.received, digest, sender)
+            if start != received_bytes:
+                raise WrongOffset(received_bytes)
+            self.check_room(size_bytes - received_bytes)
+            received_bytes = await self._append(path, size_bytes, body)
+            if received_bytes < size_bytes:
+                return received_bytes, False
             await self._blobs.run(self._finish, path, digest)
-            return have, True
+            return received_bytes, True
         finally:
             self._writing.discard(path)
 
     def _recent(self) -> set[Path]:
-        """Unfinished files that have grown lately; blocks."""
-        found, since_s = set(), time.time() - ABANDONED_S
+        """Return the partial uploads that have grown within the last `ABANDONED_S` seconds. Blocks."""
+        paths, since_s = set(), time.time() - ABANDONED_S
         for path in self._blobs.partial.glob("push-*"):
             with contextlib.suppress(FileNotFoundError):
                 if path.stat().st_mtime > since_s:
-                    found.add(path)
-        return found
+                    paths.add(path)
+        return paths
 
     async def _append(self, path: Path, size_bytes: int, body: AsyncIterator[bytes]) -> int:
         def write(data: bytearray) -> None:
             if file.tell() + len(data) > size_bytes:
-                raise FileTooLarge(f"more came than the {size_bytes} bytes that were announced")
+                raise FileTooLarge(f"the upload exceeds its declared size of {size_bytes} bytes")
             file.write(data)
 
         file = await self._blobs.run(path.open, "ab")
@@ -200,11 +202,11 @@ class UploadReceiver:
         actual = sha256_of(path)
         if actual != digest:
             path.unlink(missing_ok=True)
-            raise WrongDigest(f"the bytes have the digest {actual}, not {digest}; send the file again")
+            raise WrongDigest(f"digest mismatch: expected {digest}, got {actual}; send the file again")
         self._blobs.add_verified(path, digest)
 
     def _path(self, digest: str, sender: str) -> Path:
-        self._blobs.location(digest)  # a name that is no digest is refused
-        # One file per sender, so that none can damage another's upload.
+        self._blobs.location(digest)  # Raises ValueError if the digest is invalid.
+        # Use one file per sender, so that a sender cannot corrupt another sender's upload.
         tag = hashlib.blake2b(sender.encode(), digest_size=6).hexdigest()
         return self._blobs.partial / f"push-{digest}-{tag}"
