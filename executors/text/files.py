@@ -1,10 +1,10 @@
-"""Reads text, JSON and TOML files that people wrote, with errors that name the place and the fix.
+"""Reads user-written text, JSON and TOML files, with errors that give the location and the fix.
 
-    decode, read               bytes or a file to text: byte order marks, UTF-16 and other line ends are understood
-    parse_json, parse_toml     text to a value; parse_json_lines to several
+    decode, read               convert bytes or a file to text, handling byte order marks, UTF-16 and line endings
+    parse_json, parse_toml     parse text into a value; parse_json_lines parses several values
 
-A file in a legacy code page is refused, since nothing in it says which one. No error quotes the text, which may be a
-secret.
+Files in a legacy code page are rejected, because the code page cannot be detected. Errors never quote the file's text,
+which may contain secrets.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
-#: byte order marks; UTF-32 comes first, since its mark begins with that of UTF-16
+#: Encodings by byte order mark. UTF-32 is checked first, because its mark starts with the UTF-16 mark.
 _MARKS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",
@@ -26,12 +26,12 @@ _MARKS = {
     codecs.BOM_UTF16_LE: "utf-16",
     codecs.BOM_UTF16_BE: "utf-16",
 }
-#: two ASCII characters in UTF-16 without a mark
+#: Patterns that detect UTF-16 without a byte order mark from two leading ASCII characters.
 _UNMARKED = {
     "utf-16-le": re.compile(rb"[^\0]\0[^\0]\0"),
     "utf-16-be": re.compile(rb"\0[^\0]\0[^\0]"),
 }
-#: typographic characters that word processors write in place of ASCII ones, beyond what NFKC maps
+#: ASCII replacements for typographic characters that word processors insert and that NFKC does not normalize.
 KEYS = str.maketrans(
     dict.fromkeys("“”„‟«»", '"') | dict.fromkeys("‘’‚‛‹›", "'") | dict.fromkeys("‐‑‒–—−", "-")  # noqa: RUF001
 )
@@ -41,161 +41,171 @@ _DECIMAL_COMMA = re.compile(r"\d,\d")
 _LAST_COMMA = re.compile(r",\s*[}\]]")
 _PYTHON_WORDS = {"True": "true", "False": "false", "None": "null"}
 _PYTHON = re.compile(r"(True|False|None)\b")
-_VALUE = 'a value belongs here; text stands in double quotes (")'
-#: errors of the parsers, with the text that names the fix
+_VALUE = 'expected a value; strings must be enclosed in double quotes (")'
+#: Maps error messages from the JSON and TOML parsers to messages that explain the fix.
 _WORDS = {
-    "Expecting property name enclosed in double quotes": 'a name in double quotes (") belongs here',
+    "Expecting property name enclosed in double quotes": 'expected a key in double quotes (")',
     "Expecting value": _VALUE,
     "Invalid value": _VALUE,
-    "Expecting ',' delimiter": "a comma belongs here, or a closing bracket",
-    "Unclosed array": "a comma belongs here, or a closing bracket",
-    "Expecting ':' delimiter": "a colon belongs here",
-    "Expected '=' after a key in a key/value pair": "= belongs between a name and its value",
-    "Unterminated string starting at": "the text that begins here has no closing quote",
-    "Illegal character '\\n'": "a text has no closing quote",
-    "Invalid control character at": r"a text goes on over a line end or has a tab in it; write \n or \t",
-    "Invalid \\escape": "a backslash in a text is written twice",
-    "Unescaped '\\' in a string": "a backslash in a text is written twice",
-    "Invalid hex value": "a backslash in a text is written twice",
-    "Extra data": "the value has ended before this",
-    "Cannot overwrite a value": "this name stands twice; take one out",
+    "Expecting ',' delimiter": "expected a comma or a closing bracket",
+    "Unclosed array": "expected a comma or a closing bracket",
+    "Expecting ':' delimiter": "expected a colon",
+    "Expected '=' after a key in a key/value pair": "expected = between a key and its value",
+    "Unterminated string starting at": "the string that starts here has no closing quote",
+    "Illegal character '\\n'": "a string has no closing quote",
+    "Invalid control character at": r"a string contains a line break or a tab; write \n or \t instead",
+    "Invalid \\escape": "a backslash in a string must be written twice",
+    "Unescaped '\\' in a string": "a backslash in a string must be written twice",
+    "Invalid hex value": "a backslash in a string must be written twice",
+    "Extra data": "unexpected text after the end of the value",
+    "Cannot overwrite a value": "this key is defined twice; remove one definition",
 }
 
 
 def is_marked(data: bytes) -> bool:
-    """Whether a file begins with a byte order mark, as Windows editors write it."""
+    """Return whether data starts with a byte order mark, which Windows editors often add."""
     return data.startswith(tuple(_MARKS))
 
 
-class BadText(ValueError):  # noqa: N818 - an answer
-    """Why a text cannot be read: where, and what to change."""
+class BadText(ValueError):  # noqa: N818
+    """A text cannot be decoded or parsed. The message gives the location and the fix."""
 
 
 def read(path: Path) -> str:
-    """The text of a file. Raises OSError and BadText."""
+    """Read and decode a text file. Raises OSError and BadText."""
     return decode(path.read_bytes())
 
 
 def encoding_of(data: bytes) -> str:
-    """The encoding of a text that begins so."""
+    """Detect a text's encoding from its first bytes."""
     marked = next((name for mark, name in _MARKS.items() if data.startswith(mark)), "")
-    return marked or next((name for name, form in _UNMARKED.items() if form.match(data)), "utf-8")
+    return marked or next((name for name, pattern in _UNMARKED.items() if pattern.match(data)), "utf-8")
 
 
 def decode(data: bytes, errors: str = "strict") -> str:
-    """Decode bytes and normalize line ends. Raises BadText unless `errors` is lenient."""
+    """Decode bytes and normalize line endings. Raises BadText on invalid bytes unless `errors` tolerates them."""
     encoding = encoding_of(data)
     try:
         text = data.decode(encoding, errors)
     except UnicodeDecodeError as error:
-        before = error.object[: error.start].decode(encoding, "replace")
+        valid_prefix = error.object[: error.start].decode(encoding, "replace")
         name = encoding[:6].rstrip("-").upper()
-        raise BadText(f"{_place(before, len(before))} is not in {name}; save the file as UTF-8") from None
+        raise BadText(
+            f"{_place(valid_prefix, len(valid_prefix))} is not valid {name}; save the file as UTF-8"
+        ) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def parse_json(text: str) -> Any:
-    """The value of a JSON text. Raises BadText."""
+    """Parse a single JSON value. Raises BadText."""
     return parse_json_lines(text, most=1)[0]
 
 
 def parse_json_lines(text: str, most: int | None = None) -> list[Any]:
-    """The values that follow each other in a JSON text, one a line or otherwise. Raises BadText."""
+    """Parse a sequence of JSON values, which need not be one per line. Raises BadText."""
     try:
         return list(_values(text, most))
     except json.JSONDecodeError as error:
         _refuse(text, error.pos, error.msg, "JSON")
     except RecursionError:
-        raise BadText("its brackets are nested too deeply") from None
+        raise BadText("brackets are nested too deeply") from None
     except BadText:
         raise
     except ValueError:
-        raise BadText("one of its numbers has thousands of digits") from None
+        raise BadText("a number has too many digits") from None
 
 
-def _values(text: str, most: int | None) -> Iterator[Any]:
+def _values(text: str, max_values: int | None) -> Iterator[Any]:
     decoder = json.JSONDecoder(object_pairs_hook=_object, parse_constant=_no_number)
-    at = count = 0
-    while at < len(text) or not count:
-        if count == most:
-            raise json.JSONDecodeError("Extra data", text, at)
-        value, at = decoder.raw_decode(text, at + _blanks(text, at))
-        at += _blanks(text, at)
+    position = count = 0
+    while position < len(text) or not count:
+        if count == max_values:
+            raise json.JSONDecodeError("Extra data", text, position)
+        value, position = decoder.raw_decode(text, position + _blanks(text, position))
+        position += _blanks(text, position)
         count += 1
         yield value
 
 
-def _blanks(text: str, at: int) -> int:
-    """How many blanks stand at a place."""
-    found = _BLANK.match(text, at)
-    return len(found[0]) if found else 0
+def _blanks(text: str, position: int) -> int:
+    """Return the number of consecutive whitespace characters at a position."""
+    match = _BLANK.match(text, position)
+    return len(match[0]) if match else 0
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    members: dict[str, Any] = {}
     for name, value in pairs:
-        if found.setdefault(name, value) != value:
-            raise BadText(f"{name!r} stands twice in one object, with two values; take one out")
-    return found
+        if members.setdefault(name, value) != value:
+            raise BadText(f"the key {name!r} appears twice in one object with different values; remove one")
+    return members
 
 
 def _no_number(word: str) -> NoReturn:
-    raise BadText(f"{word} is no number that JSON has")
+    raise BadText(f"{word} is not a valid JSON number")
 
 
 def parse_toml(text: str) -> dict[str, Any]:
-    """The table of a TOML text. Raises BadText."""
+    """Parse a TOML document. Raises BadText."""
     try:
         return tomllib.loads(text)
     except RecursionError:
-        raise BadText("its brackets are nested too deeply") from None
+        raise BadText("brackets are nested too deeply") from None
     except tomllib.TOMLDecodeError as error:
-        message, _, place = str(error).removesuffix(")").rpartition(" (at ")
-        line, column = map(int, found.groups()) if (found := _TOML_PLACE.fullmatch(place)) else (0, 0)
-        starts = [0, *(end.end() for end in re.finditer("\n", text))]
-        _refuse(text, starts[line - 1] + column - 1 if line else len(text.rstrip()), message, "TOML")
+        message, _, location = str(error).removesuffix(")").rpartition(" (at ")
+        line, column = map(int, match.groups()) if (match := _TOML_PLACE.fullmatch(location)) else (0, 0)
+        line_starts = [0, *(end.end() for end in re.finditer("\n", text))]
+        _refuse(text, line_starts[line - 1] + column - 1 if line else len(text.rstrip()), message, "TOML")
 
 
-def _refuse(text: str, at: int, message: str, form: str) -> NoReturn:
-    """Raise BadText about the place at which a parser gave up."""
+def _refuse(text: str, position: int, message: str, file_format: str) -> NoReturn:
+    """Raise BadText with the location and the likely cause of a parser error."""
     if not text.strip():
-        raise BadText("it is empty")
-    cause = _cause(text, at, form)
+        raise BadText("the input is empty")
+    cause = _cause(text, position, file_format)
     if not cause:
         cause = _WORDS.get(message, message[:1].lower() + message[1:])
-        line = text[text.rfind("\n", 0, at) + 1 :].partition("\n")[0]
-        odd = next((column for column, one in enumerate(line, 1) if KEYS.get(ord(one)) in ('"', "'")), 0)
-        if odd:
-            cause += f" (the typographic quote in column {odd} begins and ends no text; type a plain one)"
-    raise BadText(f"{_place(text, at)}: {cause}")
+        line = text[text.rfind("\n", 0, position) + 1 :].partition("\n")[0]
+        quote_column = next(
+            (column for column, character in enumerate(line, 1) if KEYS.get(ord(character)) in ('"', "'")), 0
+        )
+        if quote_column:
+            cause += (
+                f" (the typographic quote in column {quote_column} does not delimit a string; use a straight quote)"
+            )
+    raise BadText(f"{_place(text, position)}: {cause}")
 
 
-def _cause(text: str, at: int, form: str) -> str:
-    """The explanation of a common mistake at this place; empty when it is none."""
-    one = text[at : at + 1]
-    if not one.isascii():
-        name = f"{unicodedata.name(one, 'a character').lower()} (U+{ord(one):04X})"
-        key = KEYS.get(ord(one)) or unicodedata.normalize("NFKC", one)
-        if len(key) == 1 and key.isascii():
-            return f"{name} stands where {'a plain space' if key == ' ' else key} belongs"
-        if unicodedata.category(one) in ("Cf", "Zl", "Zp"):
-            return f"{name} cannot be seen; take it out"
-    if _DECIMAL_COMMA.search(text[max(at - 2, 0) : at + 2]):
-        return "a number has a decimal point, no comma"
-    if text.startswith("```", at):
-        return "a fence of Markdown is no part of the file; take the line out"
-    if text.startswith(("//", "/*", "#", ";"), at):
-        return "JSON has no comments; take it out" if form == "JSON" else "a comment begins with #"
-    if form == "JSON":
-        # Newer parsers stop at the comma, older ones behind it.
-        comma = at if one == "," else len(text[:at].rstrip()) - 1
+def _cause(text: str, position: int, file_format: str) -> str:
+    """Return an explanation of a common mistake at this position, or an empty string if none is recognized."""
+    character = text[position : position + 1]
+    if not character.isascii():
+        name = f"{unicodedata.name(character, 'a character').lower()} (U+{ord(character):04X})"
+        replacement = KEYS.get(ord(character)) or unicodedata.normalize("NFKC", character)
+        if len(replacement) == 1 and replacement.isascii():
+            return f"found {name}; replace it with {'a plain space' if replacement == ' ' else replacement}"
+        if unicodedata.category(character) in ("Cf", "Zl", "Zp"):
+            return f"found the invisible character {name}; remove it"
+    if _DECIMAL_COMMA.search(text[max(position - 2, 0) : position + 2]):
+        return "use a decimal point in numbers, not a comma"
+    if text.startswith("```", position):
+        return "found a Markdown code fence; remove this line"
+    if text.startswith(("//", "/*", "#", ";"), position):
+        return (
+            "JSON does not allow comments; remove the comment"
+            if file_format == "JSON"
+            else "comments must start with #"
+        )
+    if file_format == "JSON":
+        # Newer JSON parsers report the position of a trailing comma, and older parsers the position after it.
+        comma = position if character == "," else len(text[:position].rstrip()) - 1
         if _LAST_COMMA.match(text, max(comma, 0)):
-            return "no comma stands before a closing bracket; take it out"
-        if one == "'":
-            return 'names and texts stand in double quotes ("), not in single ones'
-    word = _PYTHON.match(text, at)
-    return f"write {_PYTHON_WORDS[word[0]]} in place of {word[0]}" if word else ""
+            return "a trailing comma before a closing bracket is not allowed; remove it"
+        if character == "'":
+            return 'keys and strings must be enclosed in double quotes ("), not single quotes'
+    word = _PYTHON.match(text, position)
+    return f"write {_PYTHON_WORDS[word[0]]} instead of {word[0]}" if word else ""
 
 
-def _place(text: str, at: int) -> str:
-    return f"line {text.count(chr(10), 0, at) + 1}, column {at - text.rfind(chr(10), 0, at)}"
+def _place(text: str, position: int) -> str:
+    return f"line {text.count(chr(10), 0, position) + 1}, column {position - text.rfind(chr(10), 0, position)}"

@@ -1,7 +1,7 @@
-"""Reads JSON that is not quite standard, as programs write it, and writes standard JSON.
+"""Reads the slightly nonstandard JSON that programs often produce, and writes standard JSON.
 
-Python's `json` writes NaN and Infinity, which a loss may become, and unpaired surrogates, which stand for file names
-that are not text. Other programs begin a file with a byte order mark, or write counts as floats or as text.
+Python's `json` module writes NaN and Infinity (for example, for a diverged loss) and unpaired surrogates (for
+undecodable file names). Other programs start a file with a byte order mark, or write counts as floats or strings.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from statemachine.errors import UNDECODABLE
 
 T = TypeVar("T")
 
-#: in this field 3.0 stays as it was written
+#: The field in which whole floats such as 3.0 are not converted to integers.
 METRICS = "metrics"
-#: in these fields texts are read as whole numbers
+#: The fields in which numeric strings are converted to integers.
 COUNTS = ("counts", "total")
 
 
 def decoder(kind: type[T]) -> Callable[[bytes], T]:
-    """A function that decodes a type from such JSON. It raises the errors of msgspec (UNDECODABLE)."""
+    """Return a function that decodes lenient JSON into `kind`. The function raises msgspec errors (`UNDECODABLE`)."""
     decode = msgspec.json.Decoder(kind).decode
 
     def read(data: bytes) -> T:
@@ -38,7 +38,7 @@ def decoder(kind: type[T]) -> Callable[[bytes], T]:
             except (ValueError, RecursionError):
                 value = None
             if value is None:
-                raise  # it is no JSON at all, and the error of msgspec says where
+                raise  # The data is not JSON at all, and msgspec's error gives the position.
         value = _with_counts(value)
         try:
             return decode(dumps(value, whole=True))
@@ -49,7 +49,7 @@ def decoder(kind: type[T]) -> Callable[[bytes], T]:
 
 
 def _with_counts(value: Any) -> Any:
-    """The same value, in whose counts texts such as 12,345 are whole numbers."""
+    """Return a copy of `value` in which count strings such as "12,345" are converted to integers."""
     if isinstance(value, list):
         return [_with_counts(item) for item in value]
     if not isinstance(value, dict):
@@ -63,21 +63,21 @@ def _with_counts(value: Any) -> Any:
 
 
 def _count(value: Any) -> Any:
-    whole = numbers.count(value) if isinstance(value, str) else None
-    return value if whole is None else whole
+    count = numbers.count(value) if isinstance(value, str) else None
+    return value if count is None else count
 
 
 def _no_count(value: Any) -> str:
-    """Names the first count that is no whole number, since msgspec names its field alone."""
+    """Return an error suffix that identifies the first non-integer count, because msgspec names only the field."""
     counts = value.get("counts") if isinstance(value, dict) else None
-    for name, found in counts.items() if isinstance(counts, dict) else ():
-        if not isinstance(found, int) and not (isinstance(found, float) and found.is_integer()):
-            return f": {name} is {found!r}"
+    for name, count in counts.items() if isinstance(counts, dict) else ():
+        if not isinstance(count, int) and not (isinstance(count, float) and count.is_integer()):
+            return f": {name} is {count!r}"
     return ""
 
 
 def dumps(value: Any, *, whole: bool = False, indent: int | None = None) -> bytes:
-    """Encode a value, with NaN and Infinity as text. With `whole`, counts that were written as 3.0 become 3."""
+    """Encode a value as JSON, with NaN and Infinity as strings. If `whole` is set, counts such as 3.0 become 3."""
     return json.dumps(_plain(value, whole), allow_nan=False, indent=indent).encode()
 
 

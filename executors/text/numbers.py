@@ -1,7 +1,7 @@
-"""Reads numbers as people and programs write them: 0,7134 and 12,345, 12.5k, 85 % and 1e-05. Pure.
+"""Parses numbers in the formats that people and programs use, such as 0,7134 or 12,345 or 12.5k or 85 % or 1e-05.
 
-A comma before three digits separates thousands; any other one is a decimal sign. So 12,345 is a whole number, and 1,25
-and 0,713 are none. Where a number need not be whole, `value` refuses 1,234, which could mean both.
+A comma is a thousands separator if it separates groups of three digits, and a decimal separator otherwise. So 12,345 is
+an integer, while 1,25 and 0,713 are not. `value`, which also accepts fractions, rejects 1,234 as ambiguous.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from statemachine.types import MAX_COUNT
 
-#: longer texts are hashes and the like
+#: The maximum length of a number. Longer strings are assumed to be hashes or other identifiers.
 MAX_CHARS = 64
-#: the minus sign and what is set in its place: the en dash and the full-width hyphen
+#: The Unicode minus sign and its common substitutes, the en dash and the full-width hyphen.
 _MINUS = "\u2212\u2013\uff0d"
-#: blanks that separate thousands: the usual one, no-break, figure, thin and narrow no-break
+#: Spaces that can separate thousands: regular, no-break, figure, thin and narrow no-break.
 _BLANKS = " \u00a0\u2007\u2009\u202f"
 _SIZES = {"k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12}
 _BINARY = {f"{size}i": 1 << 10 * power for power, size in enumerate("KMGT", 1)}
@@ -38,54 +38,54 @@ _NUMBER = re.compile(
 
 
 class Number(NamedTuple):
-    """A number as it stands in a text."""
+    """A number parsed from text."""
 
-    #: in the notation of Python and JSON, without the unit; unchanged where it was written so
+    #: The number in Python and JSON notation, without its unit. Text already in that notation is unchanged.
     digits: str
     unit: str = ""
-    #: what else the text may mean; empty when it is clear
+    #: Another possible interpretation of the text. Empty if the text is unambiguous.
     otherwise: str = ""
-    #: it has a decimal comma
+    #: Whether the text uses a decimal comma.
     comma: bool = False
 
     @property
     def exact(self) -> Decimal:
-        """The value, with its unit."""
+        """The exact value, multiplied by the unit's factor."""
         return Decimal(self.digits) * UNITS[self.unit]
 
 
 def read(text: str) -> Number | None:
-    """The number that a whole text is, with or without a punctuation mark at its end; None for any other text."""
-    found = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
-    if found is None:
+    """Parse a whole string as a number, ignoring one trailing punctuation mark. Return None if it is not a number."""
+    match = _NUMBER.fullmatch(text.strip()) if len(text) <= MAX_CHARS else None
+    if match is None:
         return None
-    sign, unit = _python(found["sign"]), found["unit"]
-    if found["other"]:
-        return Number(sign + found["other"], unit)
-    thousands, mark, part = found["thousands"], found["mark"], found["part"]
-    if thousands and (mark != "." or part is not None or thousands.count(".") > 1):
-        whole = sign + _python(thousands.replace(mark, ""))
-        if part:
-            return Number(f"{whole}.{_python(part)}", unit, comma=found["point"] == ",")
-        if mark == ",":
-            return Number(whole, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", "."))
-        return Number(whole, unit, "a version or an address" if mark == "." else "")
-    written = (found["plain"] or thousands).removesuffix(",")
-    power = f"e{_python(found['exponent'])}" if found["exponent"] else ""
-    return Number(sign + _python(written.replace(",", ".")) + power, unit, comma="," in written)
+    sign, unit = _python(match["sign"]), match["unit"]
+    if match["other"]:
+        return Number(sign + match["other"], unit)
+    thousands, separator, fraction = match["thousands"], match["mark"], match["part"]
+    if thousands and (separator != "." or fraction is not None or thousands.count(".") > 1):
+        integer_part = sign + _python(thousands.replace(separator, ""))
+        if fraction:
+            return Number(f"{integer_part}.{_python(fraction)}", unit, comma=match["point"] == ",")
+        if separator == ",":
+            return Number(integer_part, unit, "" if thousands.count(",") > 1 else sign + thousands.replace(",", "."))
+        return Number(integer_part, unit, "a version or an address" if separator == "." else "")
+    mantissa = (match["plain"] or thousands).removesuffix(",")
+    exponent = f"e{_python(match['exponent'])}" if match["exponent"] else ""
+    return Number(sign + _python(mantissa.replace(",", ".")) + exponent, unit, comma="," in mantissa)
 
 
 def _python(part: str) -> str:
-    """A sign or digits of any script as Python writes them."""
+    """Convert a Unicode minus sign and digits of any script to ASCII."""
     if part.isascii():
         return part
-    return "".join("-" if one in _MINUS else str(unicodedata.decimal(one, one)) for one in part)
+    return "".join("-" if character in _MINUS else str(unicodedata.decimal(character, character)) for character in part)
 
 
 def count(text: str) -> int | None:
-    """The whole number that a text is, such as 12,345 or 12.5k or 1e+06; None when it is none that can be counted.
+    """Parse a count such as 12,345 or 12.5k or 1e+06. Return None unless it is an integer from 0 to `MAX_COUNT`.
 
-    A percentage is none: 55 % of the games are not 55 games.
+    A percentage is never a count, because 55 % of the games does not mean 55 games.
     """
     number = read(text)
     if number is None or number.unit == "%" or not (exact := number.exact).is_finite() or not 0 <= exact <= MAX_COUNT:
@@ -94,21 +94,21 @@ def count(text: str) -> int | None:
 
 
 def value(text: str, *, percent: bool = False) -> int | float:
-    """The finite number that a text is. Raises ValueError, which says what is wrong with it: "is no number".
+    """Parse a finite number. Raises ValueError with a message that follows the value, such as "is not a number".
 
-    With `percent` 85 % is 85, for values that are only compared with others of their kind.
+    If `percent` is set, 85 % is parsed as 85. Use that for values that are compared only with other percentages.
     """
     number = read(text)
     if number is None:
-        raise ValueError("is no number")
+        raise ValueError("is not a number")
     if number.otherwise:
-        raise ValueError(f"could mean {number.digits} or {number.otherwise}; leave out what separates the digits")
+        raise ValueError(f"could mean {number.digits} or {number.otherwise}; remove the digit separators")
     if number.unit == "%" and not percent:
-        raise ValueError("could mean a number of hundredths or a share; leave out the sign")
+        raise ValueError("could mean a percentage or a fraction; write the number without the % sign")
     exact, scaled = number.exact, UNITS[number.unit] > 1
-    found = float(exact if scaled else number.digits)
-    if not math.isfinite(found):
-        raise ValueError("is no finite number")
+    as_float = float(exact if scaled else number.digits)
+    if not math.isfinite(as_float):
+        raise ValueError("is not a finite number")
     if scaled:
-        return int(exact) if exact == exact.to_integral_value() else found
-    return int(number.digits) if number.digits.lstrip("+-").isdecimal() else found
+        return int(exact) if exact == exact.to_integral_value() else as_float
+    return int(number.digits) if number.digits.lstrip("+-").isdecimal() else as_float

@@ -1,4 +1,4 @@
-"""What was probably meant by a name that nothing has."""
+"""Spelling suggestions for unknown names."""
 
 from __future__ import annotations
 
@@ -6,35 +6,35 @@ from collections.abc import Iterable
 from functools import lru_cache
 from itertools import islice
 
-#: names among which an unknown one is looked for
+#: The maximum number of known IDs that are searched for suggestions.
 MAX_SUGGESTED = 200
 
 
 def similar(given: str, names: Iterable[str], most: int = 4, least: float = 0.6) -> list[str]:
-    """The names that are spelt most like a given one, whatever its case; `least` is how alike they must be."""
+    """Return the names most similar to `given`, ignoring case. `least` is the minimum similarity, from 0 to 1."""
     return list(_similar(given[:64].lower(), tuple(names), most, least))
 
 
 @lru_cache(maxsize=1024)
-def _similar(given: str, names: tuple[str, ...], most: int, least: float) -> tuple[str, ...]:
-    """Remembered, because items that are queued by the thousand have the same names."""
+def _similar(given: str, names: tuple[str, ...], max_results: int, cutoff: float) -> tuple[str, ...]:
+    """Find close matches. Results are cached, because thousands of queued work items often share the same names."""
     if not names:
         return ()
-    from difflib import get_close_matches  # only after a mistake; every command would import it
+    from difflib import get_close_matches  # Imported lazily to keep CLI startup fast.
 
-    known = {name.lower(): name for name in names}
-    return tuple(known[one] for one in get_close_matches(given, known, n=most, cutoff=least))
+    by_lowercase = {name.lower(): name for name in names}
+    return tuple(by_lowercase[match] for match in get_close_matches(given, by_lowercase, n=max_results, cutoff=cutoff))
 
 
 def nearest(given: str, names: Iterable[str]) -> str:
-    """The end of a sentence about an unknown id: similar ones among the first that are known."""
-    near = similar(given, islice(names, MAX_SUGGESTED), least=0.4)
-    return f"; the nearest are {', '.join(near)}" if near else ""
+    """Return an error message suffix that lists similar IDs from among the first `MAX_SUGGESTED` names."""
+    matches = similar(given, islice(names, MAX_SUGGESTED), least=0.4)
+    return f"; closest matches: {', '.join(matches)}" if matches else ""
 
 
 def known_names(given: str, names: Iterable[str], synonyms: Iterable[str] = ()) -> str:
-    """The end of a sentence about an unknown word: all known ones, with what was probably meant first."""
+    """Return an error message suffix that lists all known names, with the most likely intended names first."""
     known = dict.fromkeys(names)
-    meant = [name for name in synonyms if name in known]
-    likely = dict.fromkeys([*meant, *similar(given, known, most=len(known) or 1), *known])
-    return f"; known are {', '.join(likely)}" if likely else ""
+    known_synonyms = [name for name in synonyms if name in known]
+    ranked = dict.fromkeys([*known_synonyms, *similar(given, known, most=len(known) or 1), *known])
+    return f"; known names: {', '.join(ranked)}" if ranked else ""

@@ -1,52 +1,55 @@
-"""Makes of a program's output the text that people see in a terminal: no colours, no cursor codes. Pure."""
+"""Converts a program's output to the plain text that a terminal shows, without color or cursor escape codes."""
 
 from __future__ import annotations
 
 import re
 
 _CODES = re.compile(
-    r"(?:\x1b\[|\x9b)(?P<values>[0-?]*)[ -/]*(?P<order>[@-~])"  # colours, and orders to the cursor
-    r"|\x1b[]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)"  # titles and the targets of links
-    r"|\x1b[ -/]*[0-~]"  # character sets and the like
-    # Other invisible characters: controls but \b, \t and ends of lines, soft hyphens, marks of width and direction.
+    r"(?:\x1b\[|\x9b)(?P<values>[0-?]*)[ -/]*(?P<order>[@-~])"  # Colors and cursor movement.
+    r"|\x1b[]PX^_][^\x07\x1b\n]*(?:\x07|\x1b\\)"  # Window titles and hyperlink targets.
+    r"|\x1b[ -/]*[0-~]"  # Character set selection and similar codes.
+    # Other invisible characters: control characters except \b, \t and line endings; soft hyphens; zero-width and text
+    # direction marks.
     r"|[\x00-\x07\x0e-\x1f\x7f-\x9f\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060-\u2069\ufeff]"
 )
 _LINE_END = re.compile(r"\r\n|[\n\r\v\f]")
-#: ends of lines, and orders after which a line is drawn again
+#: Line endings, and escape sequences that start redrawing a line.
 _REDRAWN = re.compile(rb"[\n\r]|\x1b\[(?:[0-9;]*[ABEFHdf]|[01]?G|[12][JK])")
 
 
 def visible(text: str) -> str:
-    """A text without terminal codes. What stands before a carriage return is the earlier state of the same line."""
+    """Remove terminal escape codes. In the result, text before a carriage return is an earlier state of that line."""
     plain = _CODES.sub(_shown, text)
     return _rubbed_out(plain) if "\b" in plain else plain
 
 
 def lines(text: str) -> list[str]:
-    """The lines that people see, with every state of those that are drawn again, such as a progress bar."""
+    """Split output into visible lines, including every state of a redrawn line such as a progress bar."""
     return _LINE_END.split(visible(text))
 
 
 def complete(output: bytes) -> int:
-    """How many bytes of an output are lines, or states of a line, to which nothing is added any more."""
-    return max((found.end() for found in _REDRAWN.finditer(output)), default=0)
+    """Return the number of leading bytes that form complete lines or complete states of a redrawn line."""
+    return max((match.end() for match in _REDRAWN.finditer(output)), default=0)
 
 
 def _shown(code: re.Match[str]) -> str:
-    """What an order leaves on the screen: a gap, a line that is begun again, or nothing."""
-    order, first = code["order"], (code["values"] or "").partition(";")[0]
-    if order == "C" or (order == "G" and first not in ("", "0", "1")):
+    """Return the replacement for an escape code: a space, a carriage return for a redraw, or an empty string."""
+    command, first_argument = code["order"], (code["values"] or "").partition(";")[0]
+    if command == "C" or (command == "G" and first_argument not in ("", "0", "1")):
         return " "
-    again = order in ("A", "B", "E", "F", "G", "H", "d", "f") or (order in ("J", "K") and first in ("1", "2"))
-    return "\r" if again else ""
+    redraws = command in ("A", "B", "E", "F", "G", "H", "d", "f") or (
+        command in ("J", "K") and first_argument in ("1", "2")
+    )
+    return "\r" if redraws else ""
 
 
 def _rubbed_out(text: str) -> str:
-    """A text in which each backspace takes away the character before it, in the same line."""
-    kept: list[str] = []
+    """Apply backspaces, each of which deletes the preceding character on the same line."""
+    characters: list[str] = []
     for character in text:
         if character != "\b":
-            kept.append(character)
-        elif kept and kept[-1] not in "\r\n":
-            kept.pop()
-    return "".join(kept)
+            characters.append(character)
+        elif characters and characters[-1] not in "\r\n":
+            characters.pop()
+    return "".join(characters)
