@@ -1,7 +1,8 @@
-"""Finds the losses that a training reports, in its printed lines and in the rows of its files. Pure.
+"""Extracts loss values from a training job's printed lines and from the rows of its metrics files. No I/O.
 
-A line such as `Epoch [3/20], Train Loss: 0.71, Val Loss: 0.80` gives `train_loss` and `val_loss` at step 3. A name
-counts that says loss, and is no setting such as `loss_weight`; beside one that does, `policy 0.31` is a loss as well.
+A line such as `Epoch [3/20], Train Loss: 0.71, Val Loss: 0.80` yields `train_loss` and `val_loss` at step 3. A name is
+treated as a loss if it contains "loss" and is not a setting such as `loss_weight`. On a line that mentions a loss, a
+component such as `policy 0.31` is also treated as a loss.
 """
 
 from __future__ import annotations
@@ -16,16 +17,16 @@ from executors.jobs.output_patterns import MAX_LINE_CHARS
 from executors.text import numbers
 from statemachine.types import MAX_COUNT
 
-#: characters of a name
+#: The maximum length of a loss name.
 MAX_NAME_CHARS = 64
-#: how deep rows may be nested
+#: The maximum nesting depth searched in a JSON row.
 DEPTH = 4
-#: what counts on while a program trains, the finest first
+#: The names of training progress counters, most fine-grained first.
 COUNTERS = ("step", "iteration", "batch", "update", "epoch", "sample")
 
 _WORDS = "train(?:ing)?|val(?:id(?:ation)?)?|eval|test|policy|value|total|avg|average|mean|actor|critic|entropy|aux"
 _NUMBER = r"(?P<value>[-+]?(?:\d[\d.,_']*|[.,]\d+)(?:[eE][-+]?\d+)?|[-+]?(?:nan|inf(?:inity)?)\b)(?![\w%])"
-#: between a name and its number: `=`, `: `, `': tensor(`
+#: The separator between a name and its value, such as `=`, `: ` or `': tensor(`.
 _LINK = r"""["'\])]{0,2}\s*(?:[:=]|is\b)?\s*(?:[\w.]+\()?"""
 _LOSS = re.compile(
     rf"(?<![\w./-])(?P<name>(?:(?:{_WORDS})[ -]){{0,3}}[\w./]*loss(?![a-z])[\w./]*){_LINK}{_NUMBER}", re.IGNORECASE
@@ -37,14 +38,14 @@ _COUNTER = re.compile(
     re.IGNORECASE,
 )
 _ANY = re.compile(r"loss", re.IGNORECASE)
-#: settings, and the loss of a constant guess, which is no course
+#: Names that are not loss curves: settings, and the baseline loss of a constant prediction.
 _NO_LOSS = re.compile(
     r"losses|loss[_./-]?(?:weight|w$|scal|coef|fact|fn|func|type|ratio|thresh|clip)|^constant", re.IGNORECASE
 )
 
 
 class LossReport(NamedTuple):
-    """What one line says: losses, and how far the program is, by counter."""
+    """The loss values and progress counters reported in one line or row."""
 
     losses: dict[str, float]
     counters: dict[str, int]
@@ -55,12 +56,12 @@ def speaks_of_losses(line: str) -> bool:
 
 
 def in_line(line: str) -> LossReport | None:
-    """The losses in a printed line; None when it has none."""
+    """Extract the losses from a printed line, or return None if it has none."""
     line = line[:MAX_LINE_CHARS]
     if not speaks_of_losses(line):
         return None
     losses = dict(_found(_LOSS, line))
-    # A whole number after `value` or `total` is a count.
+    # An integer after `value` or `total` is a count, not a loss.
     parts = {f"{name}_loss": value for name, value in _found(_PART, line) if not value.is_integer()}
     losses = {name: value for name, value in (parts | losses).items() if _is_loss(name)}
     return LossReport(losses, _counters(_COUNTER.findall(line))) if losses else None
@@ -73,9 +74,9 @@ def _found(pattern: re.Pattern[str], line: str) -> Iterator[tuple[str, float]]:
 
 
 def in_row(row: Mapping[str, Any]) -> LossReport | None:
-    """The losses in an object of JSON lines, or in a row of a table; None when it has none.
+    """Extract the losses from a JSON Lines object or a table row, or return None if it has none.
 
-    `{"tag": "loss/policy", "value": 0.3}` is understood as well, and `{"losses": {"policy": 0.3}}`.
+    The forms `{"tag": "loss/policy", "value": 0.3}` and `{"losses": {"policy": 0.3}}` are also supported.
     """
     leaves = dict(_leaves(row))
     tag = row.get("tag")
@@ -83,31 +84,33 @@ def in_row(row: Mapping[str, Any]) -> LossReport | None:
         leaves[tag] = leaves.pop("value")
     losses = {
         name_of(name): value
-        for name, found in leaves.items()
-        if _ANY.search(name) and _is_loss(name) and (value := number(found)) is not None
+        for name, raw_value in leaves.items()
+        if _ANY.search(name) and _is_loss(name) and (value := number(raw_value)) is not None
     }
     return LossReport(losses, _counters(leaves.items())) if losses else None
 
 
 def in_groups(groups: Mapping[str, str | None]) -> LossReport | None:
-    """The losses in the named groups of a template's pattern; None when it has none."""
+    """Extract the losses from the named groups of a template's pattern, or return None if there are none."""
     return in_row({name: text for name, text in groups.items() if text})
 
 
-def _leaves(row: Mapping[str, Any], above: str = "", depth: int = DEPTH) -> Iterator[tuple[str, Any]]:
-    """The values of nested objects by their own name; below `losses` each one is a loss."""
+def _leaves(row: Mapping[str, Any], parent_name: str = "", depth: int = DEPTH) -> Iterator[tuple[str, Any]]:
+    """Yield the name and value of each leaf in nested objects. Leaves under `losses` get the suffix `_loss`."""
     for name, value in row.items():
         if isinstance(value, Mapping):
-            if depth and name != "total":  # the targets of a progress line
+            if depth and name != "total":  # In a progress line, `total` holds target values.
                 yield from _leaves(value, name, depth - 1)
         elif isinstance(name, str):
-            yield (f"{name}_loss" if _ANY.match(above) and not _ANY.search(name) else name), value
+            yield (f"{name}_loss" if _ANY.match(parent_name) and not _ANY.search(name) else name), value
 
 
-def _counters(found: Iterable[tuple[str, Any]]) -> dict[str, int]:
+def _counters(pairs: Iterable[tuple[str, Any]]) -> dict[str, int]:
     counters: dict[str, int] = {}
-    for name, text in found:
-        kind = next((one for one in COUNTERS if re.fullmatch(rf"(?:.*_)?{one[:4]}[a-z]*", name.lower())), "")
+    for name, text in pairs:
+        kind = next(
+            (counter for counter in COUNTERS if re.fullmatch(rf"(?:.*_)?{counter[:4]}[a-z]*", name.lower())), ""
+        )
         if kind and (count := numbers.count(str(text))) is not None:
             counters.setdefault(kind, count)
     return counters
@@ -118,43 +121,43 @@ def _is_loss(name: str) -> bool:
 
 
 def name_of(text: str) -> str:
-    """A name as curves have it: `Train Loss` is train_loss."""
+    """Normalize a name for use as a curve name, such as `Train Loss` to `train_loss`."""
     return re.sub(r"[\s-]+", "_", text.strip(" ./-").lower())[:MAX_NAME_CHARS]
 
 
 def number(value: object) -> float | None:
-    """A loss as it was written; None for what is no number."""
+    """Convert a reported loss to a float, or return None if it is not a number."""
     if isinstance(value, bool) or not isinstance(value, int | float | str):
         return None
     try:
         if not isinstance(value, str):
             return float(value)
-        found = numbers.read(value)
-        if found is None or found.unit == "%":
+        parsed = numbers.read(value)
+        if parsed is None or parsed.unit == "%":
             return None
-        # A loss of 1,234 is rather a small number with a comma than a large one.
-        return float(found.otherwise or found.exact)
+        # A loss of 1,234 more likely has a decimal comma than a thousands separator.
+        return float(parsed.otherwise or parsed.exact)
     except (ValueError, OverflowError):
         return None
 
 
 class Steps(Struct):
-    """Makes one count that only grows of what a program says of how far it is, such as a step within each epoch."""
+    """Derives a nondecreasing step number from a program's counters, which may restart, for example in each epoch."""
 
-    #: the counter that is followed; empty while the program names none
+    #: The name of the tracked counter. Empty until the program reports a counter.
     counter: str = ""
     last: int = 0
-    #: what was counted before the counter began anew
+    #: The total number of steps before the counter last restarted.
     before: int = 0
 
     def next(self, counters: Mapping[str, int]) -> int:
-        """The step of the next report."""
+        """Return the step number for the next report."""
         self.counter = self.counter or next((name for name in COUNTERS if name in counters), "")
         if not self.counter:
             self.last += 1
         elif self.counter in counters:
-            now = counters[self.counter]
-            if now + self.before < self.last:
+            counter_value = counters[self.counter]
+            if counter_value + self.before < self.last:
                 self.before = self.last
-            self.last = min(now + self.before, MAX_COUNT)
+            self.last = min(counter_value + self.before, MAX_COUNT)
         return self.last

@@ -1,4 +1,4 @@
-"""Reads the losses that this node has kept of trainings."""
+"""Reads the loss curves that this node has recorded for training jobs."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from executors.tracking.recorder import FOLDER, run_folder
 from executors.tracking.tensorboard import Point
 from executors.types import Curve
 
-#: losses that are told, those with the most points first
+#: The maximum number of loss curves returned. Curves with more points are preferred.
 CURVES = 8
-#: files whose points are remembered, so that only what was added is read
+#: The number of event files whose points are cached, so that only newly appended data has to be read.
 REMEMBERED = 16
 
 
@@ -26,7 +26,7 @@ class _File(Struct):
 
 
 class LossFiles:
-    """The event files below `<data>/losses`, and those of SSH hosts. Threads may share it."""
+    """Reads the event files under `<data>/losses`, including those recorded for SSH hosts. Thread-safe."""
 
     def __init__(self, data_dir: Path) -> None:
         self._data_dir = data_dir
@@ -34,19 +34,20 @@ class LossFiles:
         self._lock = Lock()
 
     def points(self, config: str, work: str) -> list[Point]:
-        """What was kept of a training, by step; empty when there is nothing. Blocks.
+        """Return the recorded points of a training work item in step order, or an empty list. Blocks.
 
-        A program that was started again goes on from a checkpoint, so what an earlier start said of later steps is out.
+        A restarted program resumes from a checkpoint, so points that an earlier run recorded for the repeated steps are
+        dropped.
         """
-        found: list[Point] = []
+        merged: list[Point] = []
         folders = (self._data_dir, *self._data_dir.glob("hosts/*"))
-        files = [path for one in folders for path in run_folder(one / FOLDER, config, work).glob("*tfevents*")]
+        files = [path for folder in folders for path in run_folder(folder / FOLDER, config, work).glob("*tfevents*")]
         with self._lock:
             for path in sorted(files, key=lambda path: path.name):
                 if points := self._read(path):
-                    first = min(point.step for point in points)
-                    found = [point for point in found if point.step < first] + points
-        return found
+                    first_step = min(point.step for point in points)
+                    merged = [point for point in merged if point.step < first_step] + points
+        return merged
 
     def _read(self, path: Path) -> list[Point]:
         file = self._files.pop(path, None) or _File()
@@ -54,33 +55,33 @@ class LossFiles:
             with path.open("rb") as opened:
                 size = opened.seek(0, 2)
                 if size < file.read_to:
-                    file = _File()  # it was mended
+                    file = _File()  # The file shrank because it was repaired.
                 opened.seek(file.read_to)
-                points, read = tensorboard.decode(opened.read())
+                points, consumed_bytes = tensorboard.decode(opened.read())
         except OSError:
             return []
-        self._files[path] = _File(file.read_to + read, file.points + points)
+        self._files[path] = _File(file.read_to + consumed_bytes, file.points + points)
         for old in list(self._files)[:-REMEMBERED]:
             del self._files[old]
         return self._files[path].points
 
 
-def curves(points: Sequence[Point], most: int) -> dict[str, Curve]:
-    """The losses in some points, each with so many values at most, evenly over the steps."""
+def curves(points: Sequence[Point], max_points: int) -> dict[str, Curve]:
+    """Group points into one curve per loss, each evenly downsampled to at most the given number of values."""
     by_name: dict[str, list[Point]] = {}
     for point in points:
         for name in point.values:
             by_name.setdefault(name, []).append(point)
     longest = sorted(by_name, key=lambda name: -len(by_name[name]))[:CURVES]
-    return {name: _curve(name, thinned(by_name[name], most), points[0].at_s) for name in sorted(longest)}
+    return {name: _curve(name, thinned(by_name[name], max_points), points[0].at_s) for name in sorted(longest)}
 
 
-def thinned(points: Sequence[Point], most: int) -> list[Point]:
-    """At most so many of some points: the first, and the last one of each of equal spans of steps."""
-    if len(points) <= most:
+def thinned(points: Sequence[Point], max_points: int) -> list[Point]:
+    """Downsample points to a maximum count, keeping the first point and the last point of each equal step range."""
+    if len(points) <= max_points:
         return list(points)
     first, last = points[0].step, points[-1].step
-    width = max(last - first, 1) / (most - 1)
+    width = max(last - first, 1) / (max_points - 1)
     spans = {max(math.ceil((point.step - first) / width), 1): point for point in points[1:]}
     return [points[0], *(point for _, point in sorted(spans.items()))]
 

@@ -1,10 +1,10 @@
-"""Event files as TensorBoard reads them: the losses of a program, by step.
+"""Reads and writes TensorBoard event files that contain a program's losses by step.
 
-A file is a sequence of records: length, checksum of the length, data, checksum of the data. The data is a message
-`Event` of TensorFlow as a protocol buffer, of which only the fields of numbers by step are written and read.
+A file is a sequence of records, each consisting of a length, a checksum of the length, the data, and a checksum of the
+data. The data is a TensorFlow `Event` protocol buffer, of which only the fields for scalar values are supported.
 
-A killed node leaves half a record at the end, a failing disk any damage. Whatever is whole is read, and `mend` removes
-the rest, since TensorBoard reads nothing behind it.
+A killed node can leave a partial record at the end, and a failing disk can corrupt any record. Readers here skip
+corrupt records. `mend` removes them, because TensorBoard stops reading at the first corrupt record.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from typing import NamedTuple
 
 from executors.storage.durable_files import write_atomically
 
-#: what begins each file
+#: The version string in the first record of every file.
 VERSION = "brain.Event:2"
-#: longer records are damage: one has a few names and numbers
+#: Longer records are treated as corrupt, because a record holds only a few names and numbers.
 MAX_RECORD_BYTES = 64 * 1024
 _HEAD = struct.Struct("<QI")
 _CHECK = struct.Struct("<I")
-#: where a length may stand: it has two bytes, and six that are zero
+#: Matches a possible record length field, which is two arbitrary bytes followed by six zero bytes.
 _LENGTH = re.compile(rb"(?=(..\0\0\0\0\0\0))", re.DOTALL)
 _MASK = 0xA282EAD8
-#: wire types of protocol buffers
+#: Protocol buffer wire types.
 _VARINT, _DOUBLE, _BYTES, _FLOAT = 0, 1, 2, 5
-#: fields of Event, Summary and Summary.Value
+#: Field numbers in the Event, Summary and Summary.Value messages.
 _AT, _STEP, _VERSION, _SUMMARY = 1, 2, 3, 5
 _VALUE = 1
 _TAG, _NUMBER = 1, 2
 
 
 class Point(NamedTuple):
-    """What a program said at one step; `at_s` is wall time."""
+    """The values that a program reported at one step. `at_s` is the wall-clock time."""
 
     step: int
     at_s: float
@@ -44,17 +44,17 @@ class Point(NamedTuple):
 
 
 def encode(points: Iterable[Point]) -> bytes:
-    """Records to append to a file."""
+    """Encode points as records that can be appended to an event file."""
     return b"".join(_record(_event(point)) for point in points)
 
 
 def beginning(at_s: float) -> bytes:
-    """What a file begins with."""
+    """Return the version record that starts an event file."""
     return _record(_version(at_s))
 
 
 def decode(data: bytes) -> tuple[list[Point], int]:
-    """The points in the whole records of a part of a file, and how many bytes these take; damage is passed over."""
+    """Return the points in the valid records of `data`, and the offset after the last one. Skip corrupt records."""
     points, end = [], 0
     for start, record in _records(data):
         end = start + _HEAD.size + len(record) + _CHECK.size
@@ -64,17 +64,17 @@ def decode(data: bytes) -> tuple[list[Point], int]:
 
 
 def mend(path: Path) -> bool:
-    """Remove what is damaged from a file that nobody writes to; False when all of it is whole. Raises OSError."""
+    """Remove corrupt records from a file that has no writer. Return whether the file changed. Raises OSError."""
     data = path.read_bytes()
-    whole = mended(data)
-    if whole == data:
+    repaired = mended(data)
+    if repaired == data:
         return False
-    write_atomically(path, whole)
+    write_atomically(path, repaired)
     return True
 
 
 def mended(data: bytes) -> bytes:
-    """The whole records of a file, with a beginning."""
+    """Return only the valid records of an event file, adding a version record if it is missing."""
     records = [record for _, record in _records(data)]
     if not records or not any(number == _VERSION for number, _ in _fields(records[0])):
         records.insert(0, _version(next((point.at_s for point in map(_point, records) if point), 0.0)))
@@ -85,19 +85,19 @@ def mended(data: bytes) -> bytes:
 
 
 def _table() -> tuple[int, ...]:
-    found = []
+    table = []
     for value in range(256):
         for _ in range(8):
             value = (value >> 1) ^ (0x82F63B78 if value & 1 else 0)
-        found.append(value)
-    return tuple(found)
+        table.append(value)
+    return tuple(table)
 
 
 _TABLE = _table()
 
 
 def checksum(data: bytes) -> int:
-    """The CRC-32C of some bytes, masked as in TensorFlow's records."""
+    """Return the CRC-32C of `data`, masked as TensorFlow's record format requires."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc = _TABLE[(crc ^ byte) & 0xFF] ^ (crc >> 8)
@@ -111,22 +111,26 @@ def _record(data: bytes) -> bytes:
 
 
 def _records(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Each whole record and where it begins."""
-    at = 0
-    while at + _HEAD.size <= len(data):
-        length, check = _HEAD.unpack_from(data, at)
-        start = at + _HEAD.size
+    """Yield the offset and data of each valid record."""
+    offset = 0
+    while offset + _HEAD.size <= len(data):
+        length, length_checksum = _HEAD.unpack_from(data, offset)
+        start = offset + _HEAD.size
         end = start + length
-        if length <= MAX_RECORD_BYTES and end + _CHECK.size <= len(data) and checksum(data[at : at + 8]) == check:
+        if (
+            length <= MAX_RECORD_BYTES
+            and end + _CHECK.size <= len(data)
+            and checksum(data[offset : offset + 8]) == length_checksum
+        ):
             record = data[start:end]
             if checksum(record) == _CHECK.unpack_from(data, end)[0]:
-                yield at, record
-                at = end + _CHECK.size
+                yield offset, record
+                offset = end + _CHECK.size
                 continue
-        found = _LENGTH.search(data, at + 1)
-        if found is None:
+        candidate = _LENGTH.search(data, offset + 1)
+        if candidate is None:
             return
-        at = found.start()
+        offset = candidate.start()
 
 
 # Messages
@@ -146,7 +150,7 @@ def _event(point: Point) -> bytes:
 
 
 def _float32(value: float) -> float:
-    """A number that has room in four bytes."""
+    """Convert a value that is too large for a 32-bit float to infinity."""
     return value if not math.isfinite(value) or abs(value) < 3.4e38 else math.copysign(math.inf, value)
 
 
@@ -159,16 +163,16 @@ def _text(number: int, value: bytes) -> bytes:
 
 
 def _varint(value: int) -> bytes:
-    found = bytearray()
+    encoded = bytearray()
     while value > 0x7F:
-        found.append(value & 0x7F | 0x80)
+        encoded.append(value & 0x7F | 0x80)
         value >>= 7
-    found.append(value)
-    return bytes(found)
+    encoded.append(value)
+    return bytes(encoded)
 
 
 def _point(event: bytes) -> Point | None:
-    """None for an event that has no numbers."""
+    """Decode an event into a point, or return None if it has no scalar values."""
     try:
         fields = dict(_fields(event))
         values = {}
@@ -179,34 +183,37 @@ def _point(event: bytes) -> Point | None:
         at_s = struct.unpack("<d", fields[_AT])[0] if _AT in fields else 0.0
         step = int.from_bytes(fields.get(_STEP, b""), "little")
     except (ValueError, IndexError, struct.error):
-        return None  # of another program, or of another release
+        return None  # The event was written by another program or release.
     return Point(step, at_s, values) if values else None
 
 
 def _fields(message: bytes) -> Iterator[tuple[int, bytes]]:
-    """The fields of a message; the value of a varint as eight little-endian bytes. Raises ValueError and IndexError."""
-    at = 0
-    while at < len(message):
-        key, at = _read_varint(message, at)
-        kind = key & 7
-        if kind == _VARINT:
-            value, at = _read_varint(message, at)
+    """Yield the number and value of each field in a protocol buffer message. Raises ValueError and IndexError.
+
+    A varint value is returned as eight little-endian bytes.
+    """
+    offset = 0
+    while offset < len(message):
+        key, offset = _read_varint(message, offset)
+        wire_type = key & 7
+        if wire_type == _VARINT:
+            value, offset = _read_varint(message, offset)
             yield key >> 3, (value & 0xFFFFFFFFFFFFFFFF).to_bytes(8, "little")
             continue
-        length = {_DOUBLE: 8, _FLOAT: 4}.get(kind)
-        if kind == _BYTES:
-            length, at = _read_varint(message, at)
-        if length is None or at + length > len(message):
-            raise ValueError("no message")
-        yield key >> 3, message[at : at + length]
-        at += length
+        length = {_DOUBLE: 8, _FLOAT: 4}.get(wire_type)
+        if wire_type == _BYTES:
+            length, offset = _read_varint(message, offset)
+        if length is None or offset + length > len(message):
+            raise ValueError("invalid protocol buffer message")
+        yield key >> 3, message[offset : offset + length]
+        offset += length
 
 
-def _read_varint(message: bytes, at: int) -> tuple[int, int]:
+def _read_varint(message: bytes, offset: int) -> tuple[int, int]:
     value = shift = 0
     while True:
-        byte = message[at]
+        byte = message[offset]
         value |= (byte & 0x7F) << shift
-        at, shift = at + 1, shift + 7
+        offset, shift = offset + 1, shift + 7
         if byte < 0x80:
-            return value, at
+            return value, offset
