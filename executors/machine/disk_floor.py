@@ -12,7 +12,7 @@ class DiskFloor:
     """Free space thresholds. A disk is low when its free space is below both the percentage and the absolute size.
 
     Using only the percentage would block jobs on a large disk with hundreds of free gigabytes. Using only
-    by itself would block jobs on every small disk.
+    the size would block jobs on every small disk.
     """
 
     percent: float = 10.0
