@@ -1,7 +1,7 @@
 """The replicated state machine: rows, commands, transitions and queries.
 
-Everything here is a pure function of its arguments: no clock, no randomness, no files, no sockets, no threads.
-What needs them is decided by the proposer and written in the command.
+This package is deterministic and does not use clocks, randomness, files, sockets or threads. If a value depends on one
+of those, the proposer determines the value and includes it in the command.
 """
 
 from statemachine import old_names as old_names

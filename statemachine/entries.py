@@ -1,4 +1,4 @@
-"""Entries of the log: a clock stamp and the commands that are applied together."""
+"""Raft log entries. Each entry has a timestamp and a batch of commands that are applied together."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from msgspec import Raw, Struct
 
 from statemachine.commands import Command, decoded
 
-#: A merged entry is closed at this size.
+#: Size at which no more commands are batched into an entry.
 MAX_ENTRY_BYTES = 512 * 1024
 ENTRY_FORMAT = 1
 
 
 class Entry(Struct, frozen=True, array_like=True):
-    """A decoded entry. `elapsed_ms` counts from the stamping leader's own first entry of the term."""
+    """A decoded entry. `elapsed_ms` is the time since the leader's first entry of the term."""
 
     format: int
     clock_term: int
@@ -35,7 +35,7 @@ _decoder = msgspec.msgpack.Decoder(Entry)
 
 
 def encode_entry(clock_term: int, elapsed_ms: int, commands: Sequence[bytes]) -> bytes:
-    """Join a clock stamp and encoded commands into one entry, without encoding the commands again."""
+    """Combine a timestamp and encoded commands into one entry, without encoding the commands again."""
     return _encoder.encode(_Spliced(ENTRY_FORMAT, clock_term, elapsed_ms, [Raw(c) for c in commands]))
 
 

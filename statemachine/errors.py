@@ -1,11 +1,11 @@
-"""Results of commands, and the errors inside of transitions.
+"""Command results, and the exceptions raised by transitions.
 
     Result
-     |- Done(value)               it took effect (or had already: a repeat of the same effect)
-     '- Rejected(code, detail)    it changed nothing
+     |- Done(value)               the command took effect, now or in an earlier identical command
+     '- Rejected(code, detail)    the command changed nothing
 
-A transition raises `Refused`, which `Machine.apply` turns into `Rejected`. `Halt` is the only exception that leaves
-`apply`, and it ends the process.
+A transition raises `Refused`, which `StateMachine.apply` converts to `Rejected`. `Halt` is the only one of these
+exceptions that propagates from `apply`, and it terminates the process.
 """
 
 from __future__ import annotations
@@ -15,47 +15,47 @@ from typing import Any
 
 from msgspec import MsgspecError, Struct
 
-#: what decoding foreign bytes may raise: wrong shape, text that is not UTF-8, endless nesting
+#: The exceptions that decoding untrusted bytes can raise: wrong structure, invalid UTF-8, or excessive nesting.
 UNDECODABLE = (MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 class Code(StrEnum):
-    """Stable names of refusals. Clients match on these; the sentence beside them is for people."""
+    """Stable error codes of rejected commands. Clients match on the code, not on the human-readable message."""
 
-    #: the named row does not exist (or its retention is over)
+    #: The record does not exist, or was deleted after its retention period.
     NOT_FOUND = "not_found"
-    #: the row exists with other content, or something else holds what was asked for
+    #: The record exists with different content, or the requested resource is in use.
     CONFLICT = "conflict"
-    #: the report carries a fence that is no longer the live one
+    #: The report has an outdated fencing token.
     STALE_FENCE = "stale_fence"
-    #: the report comes from a node process that a newer one has replaced
+    #: The report comes from a node process that has been replaced by a newer process.
     STALE_INCARNATION = "stale_incarnation"
-    #: the row's present state does not lead to the one asked for
+    #: The record cannot change from its current state to the requested state.
     ILLEGAL_TRANSITION = "illegal_transition"
-    #: a value is out of its range or does not fit the others
+    #: A value is out of range or inconsistent with other values.
     INVALID = "invalid"
-    #: a bound on rows is reached; wait or raise the setting
+    #: A limit on the number of records has been reached. Wait, or raise the limit in the settings.
     LIMIT = "limit_exceeded"
-    #: the request's expiry on the cluster clock has passed
+    #: The request has expired, according to the cluster clock.
     EXPIRED = "request_expired"
-    #: the cluster is paused
+    #: The cluster is paused.
     PAUSED = "paused"
-    #: the peer cannot take this item now
+    #: The node cannot run this work item now.
     INELIGIBLE = "ineligible"
-    #: evidence is missing, too small or does not match the table
+    #: The evidence is missing, covers too few games, or does not match the recorded results.
     EVIDENCE = "insufficient_evidence"
-    #: the transition itself failed; nothing was written, and every replica failed alike
+    #: The transition failed because of a bug. Nothing was written, and every replica failed in the same way.
     INTERNAL = "internal_error"
 
 
 class Done(Struct, frozen=True, tag="done", gc=False):
-    """The command took effect; `value` is plain data (text, integers, lists, maps)."""
+    """The command took effect. `value` is plain data (strings, integers, lists and maps)."""
 
     value: Any = None
 
 
 class Rejected(Struct, frozen=True, tag="rejected", gc=False):
-    """The command changed nothing. `detail` is one sentence that names the thing."""
+    """The command changed nothing. `detail` is an error message that identifies the affected resource."""
 
     code: str
     detail: str
@@ -64,8 +64,8 @@ class Rejected(Struct, frozen=True, tag="rejected", gc=False):
 Result = Done | Rejected
 
 
-class Refused(Exception):  # noqa: N818 - a refusal is an answer, not an error
-    """Raised inside a transition to drop its writes and answer `Rejected`."""
+class Refused(Exception):  # noqa: N818 - a refusal is a regular result, not an error
+    """Raised inside a transition to roll back its writes and return `Rejected`."""
 
     def __init__(self, code: Code, detail: str) -> None:
         super().__init__(detail)
@@ -74,4 +74,4 @@ class Refused(Exception):  # noqa: N818 - a refusal is an answer, not an error
 
 
 class Halt(Exception):  # noqa: N818
-    """This replica must stop: it cannot read an entry, or its state is not the one of the log."""
+    """This replica must stop, because it cannot read an entry or its state is inconsistent with the log."""

@@ -1,4 +1,4 @@
-"""Since which feature level a field of a setting or a row is known, and a shape as older releases know it."""
+"""Tracks the feature level at which each field was added, and derives the Struct types of older releases."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import fields
 
-#: above every level that a cluster can be at
+#: A level higher than any real feature level.
 NEWEST = 1_000
 
 
 class Since(NamedTuple):
-    """Annotates a field with the feature level at which it was added; without it that is 1."""
+    """Annotates a field with the feature level at which it was added. Fields without it belong to level 1."""
 
     level: int
 
 
 @cache
 def type_at(kind: type[Struct], level: int) -> type[Struct]:
-    """A shape as a release of that level knows it: without the fields that came later, at any depth.
+    """Return a Struct type as it was at a feature level, with later fields removed recursively.
 
-    It is the shape itself where nothing came later.
+    Return the type itself if no fields were added later.
     """
-    now = get_type_hints(kind, include_extras=True)
-    then = {name: _as_of(hint, level) for name, hint in now.items() if _since(hint) <= level}
-    if then == now:
+    current_hints = get_type_hints(kind, include_extras=True)
+    hints_at_level = {name: _as_of(hint, level) for name, hint in current_hints.items() if _since(hint) <= level}
+    if hints_at_level == current_hints:
         return kind
-    known = [
-        (one.name, then[one.name], field(default=one.default, default_factory=one.default_factory))  # type: ignore[call-overload]
-        for one in fields(kind)
-        if one.name in then
+    field_specs = [
+        (info.name, hints_at_level[info.name], field(default=info.default, default_factory=info.default_factory))  # type: ignore[call-overload]
+        for info in fields(kind)
+        if info.name in hints_at_level
     ]
     config = kind.__struct_config__
     return msgspec.defstruct(
         kind.__name__,
-        known,
+        field_specs,
         frozen=config.frozen,
         forbid_unknown_fields=config.forbid_unknown_fields,
         omit_defaults=config.omit_defaults,
@@ -50,43 +50,46 @@ def type_at(kind: type[Struct], level: int) -> type[Struct]:
 
 
 def as_known_at(value: Struct, level: int) -> Struct:
-    """A value as a release of that level holds it."""
+    """Convert a value to its type at a feature level, dropping the fields that were added later."""
     return msgspec.convert(value, type_at(type(value), level), from_attributes=True)
 
 
 def level_of(value: Struct) -> int:
-    """The lowest feature level at which nothing of a value is lost, since what came later is at its default."""
+    """Return the lowest feature level that can represent a value, because all later fields have their defaults."""
     kind = type(value)
     levels = count(1)
     return next(n for n in levels if msgspec.convert(as_known_at(value, n), kind, from_attributes=True) == value)
 
 
 def later_field(value: Struct, level: int) -> str:
-    """The first field that a release of that level would lose, with a point before a nested one; empty if none."""
-    kept = msgspec.convert(as_known_at(value, level), type(value), from_attributes=True)
+    """Return the dotted path of the first field that a feature level cannot represent, or an empty string."""
+    round_tripped = msgspec.convert(as_known_at(value, level), type(value), from_attributes=True)
     for name in value.__struct_fields__:
-        if (now := getattr(value, name)) != getattr(kept, name):
-            inner = later_field(now, level) if isinstance(now, Struct) else ""
+        if (field_value := getattr(value, name)) != getattr(round_tripped, name):
+            inner = later_field(field_value, level) if isinstance(field_value, Struct) else ""
             return f"{name}.{inner}" if inner else name
     return ""
 
 
 def without_later_defaults(value: Struct) -> Struct:
-    """A value without fields that came later than it needs: what an older release may be told and can read."""
+    """Drop the later fields that have their default values, so that older releases can decode the value."""
     return as_known_at(value, level_of(value))
 
 
 def _since(hint: Any) -> int:
-    return max((one.level for one in getattr(hint, "__metadata__", ()) if isinstance(one, Since)), default=1)
+    return max(
+        (annotation.level for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, Since)),
+        default=1,
+    )
 
 
 def _as_of(hint: Any, level: int) -> Any:
-    """A field's type with the shapes in it as of a level."""
+    """Return a type hint with every Struct type in it replaced by that type at a feature level."""
     if isinstance(hint, type) and issubclass(hint, Struct):
         return type_at(hint, level)
-    now = get_args(hint)
-    then = tuple(_as_of(part, level) for part in now)
-    if then == now:
+    current_args = get_args(hint)
+    args_at_level = tuple(_as_of(part, level) for part in current_args)
+    if args_at_level == current_args:
         return hint
     origin: Any = Union if isinstance(hint, UnionType) else get_origin(hint)
-    return origin[then]
+    return origin[args_at_level]

@@ -1,7 +1,7 @@
-"""`StateMachine`: applies the committed entries of the log to the state, with the same result on every replica.
+"""`StateMachine` applies committed log entries to the state, with the same result on every replica.
 
-A refused command changes nothing and its result is `Rejected`. A transition with a bug is rolled back and its result is
-`internal_error`. Only `Halt` leaves `apply`.
+A refused command changes nothing, and its result is `Rejected`. A transition that fails because of a bug is rolled
+back, and its result is `internal_error`. Only `Halt` and memory or operating system errors propagate from `apply`.
 """
 
 from __future__ import annotations
@@ -157,10 +157,10 @@ HANDLERS: dict[type[Struct], Handler] = {
 
 
 def once(txn: Txn, cmd: Once, by: str = "") -> Any:
-    """Run a command at most once per request id; its writes and its remembered result are one step."""
-    earlier = cluster_control.remembered_result(txn, cmd)
-    if earlier is not None:
-        return earlier.value
+    """Run a command at most once per request ID. Its writes and its stored result are committed atomically."""
+    stored_result = cluster_control.remembered_result(txn, cmd)
+    if stored_result is not None:
+        return stored_result.value
     cluster_control.refuse_expired(txn, cmd)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
     if by:
@@ -170,7 +170,7 @@ def once(txn: Txn, cmd: Once, by: str = "") -> Any:
 
 
 def signed(txn: Txn, cmd: Signed) -> Any:
-    """Run a command and emit an event that names its token, unless it was refused or a repeat."""
+    """Run a command and emit an audit event that identifies its token, unless the command is refused or a duplicate."""
     if isinstance(cmd.command, Once):
         return once(txn, cmd.command, cmd.by)
     value = HANDLERS[type(cmd.command)](txn, cmd.command)
@@ -190,21 +190,21 @@ ON_DUE: dict[str, Handler] = {
     "tokens": tokens.on_due,
 }
 
-#: due rows handled in one entry; the others wait for the next one
+#: Maximum number of expired deadlines handled per entry. The rest are handled by the next entry.
 MAX_DUE = 1_000
 
-#: more fences than any cluster gives out between a backup and its restoration
+#: The jump in fencing tokens after a recovery. It exceeds the number that a cluster can issue after a backup.
 FENCE_LEAP = 1 << 32
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 class StateMachine:
-    """A state, its position in the log, and the running digest `chain` of everything that was applied.
+    """The state, its position in the log, and `chain`, the running digest of everything that has been applied.
 
-    `chain` is sha256 over (previous chain, index, writes in order, results). Two replicas with different chains at one
-    index have diverged. New rows go in whole, changed rows by their changed fields, refusals by their code alone, since
-    releases may word the sentence differently.
+    `chain` is the SHA-256 digest of (previous chain, index, writes in order, results). Two replicas with different
+    chains at the same index have diverged. The digest covers new rows in full, but only the changed fields of updated
+    rows. It covers only the code of a refusal, because the message may differ between releases.
     """
 
     def __init__(self) -> None:
@@ -212,46 +212,47 @@ class StateMachine:
         self.index = 0
         self.term = 0
         self.chain = bytes(32)
-        #: transitions that failed because of a bug, and where the last one did
+        #: The number of transitions that failed because of a bug, and the location of the last failure.
         self.internal_errors = 0
         self.last_internal_error = ""
-        #: commands of the present entry that were refused
+        #: The number of refused commands in the current entry.
         self._refusals = 0
         self._txn = Txn(self.state)
 
     def apply(self, index: int, term: int, entry: bytes | Entry) -> list[Result]:
-        """Apply one committed entry, encoded or decoded; one result a command.
+        """Apply one committed entry, encoded or decoded, and return one result per command.
 
-        Raises Halt when the entry cannot be read (another release wrote it) or is not the next one.
+        Raises Halt if the entry cannot be read (because another release wrote it) or is out of order.
         """
         if index <= self.index:
-            raise Halt(f"entry {index} was asked to be applied after {self.index}; the log went backwards")
+            raise Halt(f"cannot apply entry {index} after entry {self.index}: the log index must increase")
         try:
             decoded = entry if isinstance(entry, Entry) else decode_entry(entry)
         except msgspec.MsgspecError as error:
-            raise Halt(f"entry {index} of term {term} cannot be read by this release: {error}; upgrade it") from error
+            raise Halt(f"this release cannot read entry {index} of term {term}: {error}; upgrade this node") from error
         if decoded.format != ENTRY_FORMAT:
-            raise Halt(f"entry {index} has format {decoded.format}, this release reads {ENTRY_FORMAT}; upgrade it")
+            raise Halt(f"entry {index} has format {decoded.format}, but {ENTRY_FORMAT} is required; upgrade this node")
         if self.state.cluster.feature_level > cluster_control.SUPPORTED_FEATURE_LEVEL:
-            # A later release may have taken what is refused here, so this one cannot go on alike.
-            unknown = cluster_control.unknown_setting(decoded.commands)
-            if unknown:
-                raise Halt(f"entry {index} of term {term} cannot be read by this release: {unknown}; upgrade it")
+            # A newer release may have accepted a setting that this release would refuse, so continuing would diverge.
+            setting_error = cluster_control.unknown_setting(decoded.commands)
+            if setting_error:
+                raise Halt(f"this release cannot read entry {index} of term {term}: {setting_error}; upgrade this node")
         self._advance(index, decoded.clock_term, decoded.elapsed_ms)
         run = self._run
         self._refusals = 0
         results = [run(HANDLERS[type(command)], command) for command in decoded.commands]
-        shown = [r.code if type(r) is Rejected else r for r in results] if self._refusals else results
-        self.chain = hashlib.sha256(self.chain + _encode((index, self._txn.finish(), shown))).digest()
+        digested_results = [r.code if type(r) is Rejected else r for r in results] if self._refusals else results
+        self.chain = hashlib.sha256(self.chain + _encode((index, self._txn.finish(), digested_results))).digest()
         self.index = index
         self.term = term
         return results
 
     def begin_new_cluster(self, cluster_id: str, voter: VoterInfo, why: str) -> None:
-        """Turn the state into that of a new cluster with one voter, at the same index, after a recovery.
+        """Convert the state into that of a new single-voter cluster at the same index, after a recovery.
 
-        Fences skip ahead, so that none of the old cluster's is given out again. Live jobs stay until their leases are
-        over on the cluster clock, which stands still until there is a leader. The digest differs from here on.
+        Fencing tokens skip ahead, so that no token of the old cluster is issued again. Active jobs remain until their
+        leases expire on the cluster clock, which does not advance until there is a leader. From this point on, the
+        digest differs from that of the old cluster.
         """
         txn = self._txn
         txn.begin(self.index, self.state.cluster)
@@ -262,7 +263,7 @@ class StateMachine:
         self.chain = hashlib.sha256(self.chain + _encode((cluster_id, txn.finish()))).digest()
 
     def _advance(self, index: int, term: int, elapsed_ms: int) -> None:
-        """Move the clock, then handle the rows that are due."""
+        """Advance the cluster clock, then handle the rows whose deadlines have passed."""
         state = self.state
         before = state.cluster
         after = cluster_control.advance(before, term, elapsed_ms)
@@ -270,20 +271,20 @@ class StateMachine:
         if after.clock_ms == before.clock_ms:
             return
         queue = state.index
-        moved = 0
+        handled = 0
         stuck: list[tuple[int, str, str]] = []
-        while moved < MAX_DUE and (head := queue.take_due(after.clock_ms)) is not None:
+        while handled < MAX_DUE and (head := queue.take_due(after.clock_ms)) is not None:
             due, table, key = head
             if self.state.due_ms(table, key) == due:
-                moved += 1
+                handled += 1
                 self._run(ON_DUE[table], state.tables[table][key])
-            really = self.state.due_ms(table, key)
-            if really == due:
-                # Nothing changed. It is tried again with the next entry, and does not hold up the others.
+            actual_due = self.state.due_ms(table, key)
+            if actual_due == due:
+                # The deadline did not change. Retry the row with the next entry, so that it does not block other rows.
                 stuck.append(head)
             else:
-                # It was not due yet, or it has its next deadline.
-                queue.schedule(table, key, really)
+                # The row was not due yet, or it has a new deadline.
+                queue.schedule(table, key, actual_due)
         for due, table, key in stuck:
             queue.schedule(table, key, due)
 
@@ -297,14 +298,14 @@ class StateMachine:
             return Rejected(refused.code, refused.detail)
         except (MemoryError, OSError):
             raise
-        except Exception as error:  # noqa: BLE001 - the log must go on: dropped whole, counted, alarmed
+        except Exception as error:  # noqa: BLE001 - roll back and count the failure, so that later entries still apply
             txn.rollback()
             self._refusals += 1
             self.internal_errors += 1
-            failed = f"{type(argument).__name__} failed with {type(error).__name__}"
-            *_, place = traceback.extract_tb(error.__traceback__)
-            file = place.filename.rpartition("/")[2]
-            self.last_internal_error = f"{failed} in {place.name}, line {place.lineno} of {file}"
-            return Rejected(Code.INTERNAL, f"{failed}; nothing was changed")
+            summary = f"{type(argument).__name__} failed with {type(error).__name__}"
+            *_, frame = traceback.extract_tb(error.__traceback__)
+            file = frame.filename.rpartition("/")[2]
+            self.last_internal_error = f"{summary} in {frame.name}, line {frame.lineno} of {file}"
+            return Rejected(Code.INTERNAL, f"{summary}; nothing was changed")
         txn.commit()
         return Done(value)

@@ -1,7 +1,7 @@
-"""Modules under the names that they had in earlier releases, so that programs written against these find their types.
+"""Aliases for the module names of earlier releases, so that code written against those releases keeps working.
 
-A name is looked up in the modules that have it today, and these are loaded when it is asked for. The table stands in
-the package that all others import, so that it works whichever of them a program imports first.
+Each name is looked up in the modules that now define it, which are imported on demand. The aliases live in the package
+that all other packages import, so they work regardless of which package a program imports first.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 _TYPES = "ringrift_cluster.protocol"
-#: the types of bodies, queries and answers in 0.2.0
+#: The module that defined the request, query and response types in release 0.2.0.
 _BODIES = "ringrift_cluster.api.types"
 
 #: Modules that moved as a whole. The old name is the same module object, so `import *` and assignments work too.
@@ -40,7 +40,7 @@ MOVED = {
     "executors.workloads.window": "executors.workloads.nn.dataset",
 }
 
-#: the released module, and where its names are today. Further ones of the API are in the package of the types.
+#: Maps each released module to the modules that now define its names. Other API modules map to `_TYPES` by name.
 PLACES: dict[str, tuple[str, ...]] = {
     "executors.outcome": ("executors.types",),
     "executors.storage": ("executors.types",),
@@ -71,7 +71,7 @@ PLACES: dict[str, tuple[str, ...]] = {
 
 
 def places(module: str) -> tuple[str, ...] | None:
-    """Where the names of a released module are today; None when there was none of that name."""
+    """Return the modules that now define a released module's names, or None if no such module was released."""
     package, _, name = module.rpartition(".")
     if module in PLACES or package not in ("ringrift_cluster.api", _BODIES):
         return PLACES.get(module)
@@ -79,20 +79,20 @@ def places(module: str) -> tuple[str, ...] | None:
 
 
 def names_of(module: str) -> Callable[[str], Any]:
-    """The `__getattr__` of a released module."""
+    """Return the module-level `__getattr__` function for a released module."""
     return partial(_find, module)
 
 
 def _find(module: str, name: str) -> Any:
     if not name.startswith("__"):
-        for place in map(import_module, places(module) or ()):
-            if hasattr(place, name):
-                return getattr(place, name)
+        for current_module in map(import_module, places(module) or ()):
+            if hasattr(current_module, name):
+                return getattr(current_module, name)
     raise AttributeError(f"module {module!r} has no attribute {name!r}")
 
 
 class OldModules:
-    """An importer of the modules that are not there any more."""
+    """An import finder and loader for released modules that no longer exist."""
 
     @staticmethod
     def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
@@ -101,7 +101,7 @@ class OldModules:
 
     @staticmethod
     def create_module(spec: ModuleSpec) -> None:
-        """Python makes it."""
+        """Use Python's default module creation."""
 
     @staticmethod
     def exec_module(module: ModuleType) -> None:
@@ -112,5 +112,5 @@ class OldModules:
             vars(module)["__getattr__"] = names_of(module.__name__)
 
 
-# The last one to be asked, so that it finds only what is nowhere else.
+# Register this finder last, so that it handles only modules that no other finder can locate.
 sys.meta_path.append(OldModules)

@@ -1,7 +1,7 @@
-"""Queries on the state: what a node should run, why an item waits, and what to show.
+"""Read-only queries on the state, such as a node's assigned jobs, status counters and events.
 
-Queries run between two entries on the thread that applies them, so each is short. Those for a status page read
-counters of the indexes and never scan a table.
+Queries run between entries on the thread that applies them, so they must be fast. Status queries read counters from the
+indexes and never scan a table.
 """
 
 from __future__ import annotations
@@ -36,39 +36,39 @@ from statemachine.work.window import inputs_of
 if not TYPE_CHECKING:  # pragma: no branch
     __getattr__ = old_names.names_of(__name__)
 
-#: the act by which a leader notes the term it leads
+#: The audit action with which a new leader records its term.
 ELECTED = "leader.elected"
 
 
 class ResolvedInput(Struct, frozen=True):
-    """An input and the live peers that hold it, with the addresses they serve it at."""
+    """An input file, with the live nodes that store it and their addresses."""
 
     name: str
     digest: str
     size_bytes: int
     holders: tuple[tuple[str, str], ...]
-    #: nodes that can get it from an object store, to be asked when no holder delivers it
+    #: Nodes that can fetch the file from an object store if no holder serves it.
     store_nodes: tuple[tuple[str, str], ...] = ()
 
 
 class Assignment(Struct, frozen=True):
-    """A live job of a peer, with everything the agent needs to run it."""
+    """An active job of a node, with everything that the agent needs to run it."""
 
     job: Job
     work: Work
     template: Template | None
     inputs: tuple[ResolvedInput, ...]
     lease_end_ms: int
-    #: what an earlier attempt of the item has left to go on from
+    #: The checkpoint from an earlier job of the same item, from which this job resumes.
     checkpoint: ResolvedInput | None = None
-    #: the version of its project that it runs, and the packed file of that
+    #: The code version that the job runs, and the archive of that version.
     version: ProjectVersion | None = None
     packed: ResolvedInput | None = None
 
 
 def assignments(state: State, peer: str) -> list[Assignment]:
-    """The live jobs of a peer's agent, oldest grant first, whether they should run or stop."""
-    found = []
+    """Return the active jobs of a node's agent, oldest assignment first, including jobs that should be stopped."""
+    result = []
     for name in state.index.live_jobs_of(peer):
         job = state.jobs[name]
         if job.claim:
@@ -76,13 +76,15 @@ def assignments(state: State, peer: str) -> list[Assignment]:
         work = speeds.settled(state.work[job.work], job)
         template = state.template(work.spec.template)
         inputs = tuple(_resolve_all(state, inputs_of(state.artifacts, work)))
-        saved = checkpoints.latest(state, work)
-        kept = resolve(state, saved.path, saved.digest) if saved is not None else None
+        latest_checkpoint = checkpoints.latest(state, work)
+        checkpoint = (
+            resolve(state, latest_checkpoint.path, latest_checkpoint.digest) if latest_checkpoint is not None else None
+        )
         lease_end_ms = deadlines.lease_end_ms(job, state.peers)
         version = project_versions.of_job(state, template, job.version)
-        packed = resolve(state, "project", version.digest) if version is not None else None
-        found.append(Assignment(job, work, template, inputs, lease_end_ms, kept, version, packed))
-    return found
+        archive = resolve(state, "project", version.digest) if version is not None else None
+        result.append(Assignment(job, work, template, inputs, lease_end_ms, checkpoint, version, archive))
+    return result
 
 
 def resolve(state: State, name: str, digest: str) -> ResolvedInput:
@@ -97,8 +99,10 @@ def _resolve_all(state: State, inputs: Iterable[Input]) -> Iterator[ResolvedInpu
     for file in inputs:
         row = state.artifacts.get(file.digest)
         key = row and (row.holders, row.doubted)
-        alike = by_holders.get(key) or by_holders.setdefault(key, resolve(state, file.name, file.digest))
-        yield ResolvedInput(file.name, file.digest, row.size_bytes if row else 0, alike.holders, alike.store_nodes)
+        resolved = by_holders.get(key) or by_holders.setdefault(key, resolve(state, file.name, file.digest))
+        yield ResolvedInput(
+            file.name, file.digest, row.size_bytes if row else 0, resolved.holders, resolved.store_nodes
+        )
 
 
 class Overview(Struct, frozen=True):
@@ -119,7 +123,7 @@ class Overview(Struct, frozen=True):
 
 
 def overview(state: State) -> Overview:
-    """O(types + configs)."""
+    """Return the status counters. Runs in O(work types + configs)."""
     by_type: dict[str, dict[str, int]] = {}
     for work_type, _, group in state.index.groups():
         for status, count in group.counts.items():
@@ -143,56 +147,58 @@ def overview(state: State) -> Overview:
 
 
 def pending(state: State, work_type: str = "", limit: int = 100) -> list[Work]:
-    """Pending items, best first."""
+    """Return the pending items, highest priority first."""
     queues = [group.queue for kind, _, group in state.index.groups() if work_type in ("", kind)]
     return [state.work[name] for _, _, name in islice(merge(*queues), limit)]
 
 
 def events_after(state: State, seq: int, limit: int = 1_000) -> list[Event]:
-    """Events with a number above `seq`, oldest first."""
+    """Return the events with a sequence number greater than `seq`, oldest first."""
     last = state.cluster.event_seq
     first = max(seq + 1, last - len(state.events) + 1)
-    found = (state.events.get(str(n)) for n in range(first, min(last, first + limit - 1) + 1))
-    return [_with_own_kind(event) for event in found if event is not None]
+    events = (state.events.get(str(n)) for n in range(first, min(last, first + limit - 1) + 1))
+    return [_with_own_kind(event) for event in events if event is not None]
 
 
 def newest_events(state: State) -> Iterator[Event]:
-    """All events that are kept, newest first."""
+    """Yield all retained events, newest first."""
     last = state.cluster.event_seq
     return (_with_own_kind(state.events[str(n)]) for n in range(last, last - len(state.events), -1))
 
 
 def _with_own_kind(event: Event) -> Event:
-    """Give an election its own event name. Leaders record it as an operator's act, which all releases know."""
+    """Present an election as `LeaderElected`. It is stored as an operator action, which all releases can decode."""
     if event.kind != OPERATOR_ACTED or event.detail.get("act") != ELECTED:
         return event
     return replace(event, kind="LeaderElected", detail={"term": event.detail["target"]})
 
 
 def champion(state: State, config: str) -> str:
-    """Digest of the config's champion, or an empty text."""
+    """Return the digest of the config's champion, or an empty string."""
     return state.index.champions.get(config, "")
 
 
 def champions(state: State, *configs: str) -> list[str]:
-    """Digests of the models that are or were champion of one of these configs, the latest first."""
-    rows = [state.models[digest] for config in configs for _, digest in state.index.models.get(config, ())]
-    once = [row for row in rows if row.status in (ModelStatus.CHAMPION, ModelStatus.FORMER)]
-    return [row.digest for row in sorted(once, key=lambda row: (row.promoted_at_ms, row.seq), reverse=True)]
+    """Return the digests of the current and former champions of these configs, newest first."""
+    models = [state.models[digest] for config in configs for _, digest in state.index.models.get(config, ())]
+    promoted = [model for model in models if model.status in (ModelStatus.CHAMPION, ModelStatus.FORMER)]
+    return [
+        model.digest for model in sorted(promoted, key=lambda model: (model.promoted_at_ms, model.seq), reverse=True)
+    ]
 
 
 def candidates(state: State, config: str) -> list[str]:
-    """Digests of models that wait for their verdict, oldest first."""
+    """Return the digests of the models that await a gating decision, oldest first."""
     return [digest for _, digest in state.index.candidates.get(config, ())]
 
 
 def models_there(state: State, config: str) -> Iterator[str]:
-    """Digests of the models of a config that can be had, whatever became of them, newest first."""
-    known = (digest for _, digest in reversed(state.index.models.get(config, ())) if digest in state.artifacts)
-    return (digest for digest in known if not unserved(state, digest))
+    """Yield the digests of a config's models whose files are available, regardless of status, newest first."""
+    registered = (digest for _, digest in reversed(state.index.models.get(config, ())) if digest in state.artifacts)
+    return (digest for digest in registered if not unserved(state, digest))
 
 
 def dump(state: State, table: str = "") -> dict[str, Any]:
-    """Rows as plain data, by table and key. Raises KeyError for a table that does not exist."""
+    """Return the rows as plain data, by table and key. Raises KeyError for an unknown table."""
     names = [table] if table else list(state.tables)
     return {name: {key: msgspec.to_builtins(row) for key, row in state.tables[name].items()} for name in names}

@@ -1,4 +1,4 @@
-"""What queries return to callers of the API. Importable without the state machine, so that clients start quickly."""
+"""Query result types of the API. They can be imported without the state machine, so that clients start quickly."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Reason(Struct, frozen=True):
-    """A reason code, how many peers give it, and one of their sentences."""
+    """A reason code, the number of nodes that it applies to, and the message from one of those nodes."""
 
     code: str
     count: int
@@ -14,7 +14,7 @@ class Reason(Struct, frozen=True):
 
 
 class Why(Struct, frozen=True):
-    """Why an item has its status, in a sentence, with the reasons of the peers while it waits."""
+    """An explanation of a work item's status. For a pending item, it includes the reasons that nodes cannot run it."""
 
     status: str
     sentence: str
@@ -22,26 +22,29 @@ class Why(Struct, frozen=True):
 
 
 class Alarm(Struct, frozen=True):
-    """`kind` is `stalled` or `starved` (with the type of work), `dead_letters`, `unserved_champion`, `no_template`,
-    `no_program` (templates that no node can run), `idle_gpus` (GPUs that jobs hold and do not use),
-    `not_ready` (nodes that are there and take no work), `failed_tests` (candidates without a verdict),
-    `rolled_back` (configs whose new champion lost to the one before it), `failing_selfplay` (configs whose selfplay
-    always fails), `worse_than_guessing` (configs whose models know less than a constant guess), `not_learning`
-    (configs that make no progress, with the first one's reasons), `unknown_machines`, `machines_not_ended`,
-    `machines_without_node` (rented ones), `last_copies` (leaving nodes whose files could not be copied) or
-    `under_replicated_models`."""
+    """An alert about a condition that needs an operator's attention.
+
+    `kind` is `stalled` or `starved` (with the work type), `dead_letters`, `unserved_champion`, `no_template`,
+    `no_program` (templates that no node can run), `idle_gpus` (GPUs that are assigned to jobs but idle), `not_ready`
+    (reachable nodes that do not accept jobs), `failed_tests` (candidate models without a gating decision),
+    `rolled_back` (configs whose new champion lost to its predecessor), `failing_selfplay` (configs whose self-play
+    keeps failing), `worse_than_guessing` (configs whose models are worse than a constant prediction), `not_learning`
+    (configs that do not improve, with the reasons for the first config), `unknown_machines`, `machines_not_ended`,
+    `machines_without_node` (all three about rented machines), `last_copies` (leaving nodes whose files could not be
+    copied) or `under_replicated_models`.
+    """
 
     kind: str
     work_type: str
-    #: items that wait or failed, champions, stages, nodes, candidates, configs, machines, or types of them
+    #: The number of affected work items, champions, stages, nodes, candidates, configs, machines or machine types.
     count: int
-    #: how long the one that has waited longest could have run
+    #: How long the longest-waiting item has been ready to run.
     waited_ms: int
-    #: the headline, and details with what to do next
+    #: The full message: the headline, followed by details and advice.
     sentence: str
-    #: why it does not run, most frequent first
+    #: The reasons that the work is not running, most frequent first.
     reasons: tuple[Reason, ...] = ()
-    #: without anything that a program has printed
+    #: A summary that contains no output from a job's program.
     headline: str = ""
 
     @classmethod
@@ -56,30 +59,30 @@ class Alarm(Struct, frozen=True):
         waited_ms: int = 0,
         reasons: tuple[Reason, ...] = (),
     ) -> Alarm:
-        """`details` begin with the mark that parts them from the headline."""
+        """Build an alert. `details` must start with the punctuation that separates it from the headline."""
         return cls(kind, work_type, count, waited_ms, headline + details, reasons, headline)
 
 
 class Deviation(Struct, frozen=True):
-    """How the games of two players came out on one node, and on all others together."""
+    """The results between two players on one node, compared with their results on all other nodes."""
 
     node_id: str
     config: str
     a: str
     b: str
-    #: groups of games on the node
+    #: Number of groups of games played on this node.
     groups: int
-    #: the share of the points that `a` took there, and elsewhere
+    #: The fraction of the points that player `a` scored on this node, and on the other nodes.
     score: float
     others_score: float
-    #: of such a difference, if the node is like the others
+    #: The p-value: the probability of such a difference if this node behaves like the other nodes.
     chance: float
-    #: `fits`, `odd`, or `deviating` (an alarm)
+    #: One of `fits`, `odd` or `deviating`. Only `deviating` raises an alert.
     verdict: str
 
 
 class Repeated(Struct, frozen=True):
-    """An evaluation that another node repeated with the same seed: `equal`, `similar` or `different`."""
+    """An evaluation that another node repeated with the same seed. `verdict` is `equal`, `similar` or `different`."""
 
     match: str
     node_id: str
@@ -89,7 +92,7 @@ class Repeated(Struct, frozen=True):
 
 
 class Share(Struct, frozen=True):
-    """The files of one kind and config that a node holds."""
+    """The number and total size of a node's files of one kind and config."""
 
     kind: str
     config: str
@@ -98,22 +101,22 @@ class Share(Struct, frozen=True):
 
 
 class Manifest(Struct, frozen=True):
-    """What one holder has: a node, an object store (`store:...`), or a worker that never joined."""
+    """A summary of the files stored by a node, an object store (`store:...`), or an external worker."""
 
     node_id: str
-    #: of the node; `store` for an object store, `unknown` for what is no node
+    #: The node's status, `store` for an object store, or `unknown` for any other holder.
     status: str
     files: int
     size_bytes: int
-    #: 0: it has none
+    #: The storage quota, or 0 if there is no quota.
     quota_bytes: int
-    #: copies of which another node received wrong bytes, until the holder has read them again
+    #: Number of copies that another node reported as corrupt and that the holder has not yet verified.
     doubted: int
     shares: tuple[Share, ...]
 
 
 class File(Struct, frozen=True):
-    """One file of a node's manifest. `board`, `players` and `game_count` are what its config and counts say."""
+    """One file in a node's manifest. `board`, `players` and `game_count` are derived from its config and counts."""
 
     path: str
     hash: str
@@ -128,7 +131,7 @@ class File(Struct, frozen=True):
 
 
 class Ranking(Struct, frozen=True):
-    """One participant's place: `elo` and `stderr` in Elo points, games as counted."""
+    """A player's leaderboard entry: the rating and its standard error in Elo points, and the game counts."""
 
     participant: str
     elo: float
@@ -137,7 +140,7 @@ class Ranking(Struct, frozen=True):
     wins: int
     losses: int
     draws: int
-    #: it is connected by games to a pinned baseline
+    #: Whether a chain of games connects this player to a baseline with a fixed rating.
     anchored: bool
     model: str = ""
     generation: int = -1

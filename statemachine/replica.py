@@ -1,6 +1,6 @@
-"""`Replica`: propose commands and read the replicated state.
+"""The `Replica` protocol, for proposing commands and reading the replicated state.
 
-Voters (they run Raft) and followers (they apply the committed entries that a voter sends them) implement this protocol.
+It is implemented by voters, which run Raft, and by followers, which apply the committed entries sent by a voter.
 """
 
 from __future__ import annotations
@@ -22,41 +22,41 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-#: the Authorization header of the request that a task serves. A follower forwards it with what it proposes, so that a
-#: client never acts with the rights of the follower's own token
+#: The Authorization header of the request that the current task serves. A follower forwards it with each proposal, so
+#: that a client never gains the permissions of the follower's own token.
 on_behalf: ContextVar[str] = ContextVar("on_behalf", default="")
 
 
 class ReplicaError(Exception):
-    """Base of the errors of a replica."""
+    """Base class of replica errors."""
 
 
-class NoLeader(ReplicaError):  # noqa: N818 - these are answers
-    """Certainly not committed: no leader could be reached."""
+class NoLeader(ReplicaError):  # noqa: N818 - these exceptions describe expected outcomes
+    """No leader could be reached. The command was not committed."""
 
 
 class Busy(ReplicaError):  # noqa: N818
-    """Certainly not committed: too much is in flight; come back later."""
+    """Too many proposals are in flight. The command was not committed and can be retried later."""
 
 
 class TooLarge(ReplicaError):  # noqa: N818
-    """Certainly not committed: the command is over the size limit."""
+    """The command exceeds the size limit and was not committed."""
 
 
 class OutcomeUnknown(ReplicaError):  # noqa: N818
-    """It may have been committed or not; repeat it under the same id to learn which."""
+    """The command may or may not have been committed. Retry with the same ID to find out."""
 
 
 class Stale(ReplicaError):  # noqa: N818
-    """This replica cannot show the view that was asked for."""
+    """This replica is too far behind to serve the requested read."""
 
 
 class ChangeRefused(ReplicaError):  # noqa: N818
-    """The voters were not changed: it would be unsafe, or another change is under way."""
+    """A voter change was refused, because it would be unsafe or another change is in progress."""
 
 
 class ReadOnly(ReplicaError):  # noqa: N818
-    """This replica may read but not propose."""
+    """This replica can serve reads but cannot propose commands."""
 
 
 class Halted(ReplicaError):  # noqa: N818
@@ -64,16 +64,16 @@ class Halted(ReplicaError):  # noqa: N818
 
 
 class Consistency(StrEnum):
-    #: whatever this replica has applied
+    #: Read the state that this replica has applied, however old it is.
     LOCAL = "local"
-    #: applied not longer ago than a bounded time, by contact with the leader
+    #: Read a state whose age is bounded by recent contact with the leader.
     FRESH = "fresh"
-    #: after everything that was acknowledged before the read began (a barrier through the log)
+    #: Read a state that includes every write acknowledged before the read started, using a barrier in the log.
     LINEARIZABLE = "linearizable"
 
 
 class Proposed(Struct, frozen=True):
-    """Where the commands were committed and what each came to."""
+    """The log position at which commands were committed, and the result of each command."""
 
     index: int
     term: int
@@ -88,9 +88,9 @@ class Read(Generic[T]):
     index: int
 
 
-#: the age of a contact that never was
+#: The contact age that is reported if there has never been any contact.
 NEVER_MS = 10**9
-#: a view whose last word from the leader is older than this shows grants too late; a long poll takes a third of it
+#: A replica without leader contact for this long sees job assignments too late. A long poll lasts a third of this.
 STALE_VIEW_MS = 15_000
 
 
@@ -100,7 +100,7 @@ class ReplicaStatus:
 
     node_id: str
     cluster_id: str
-    #: leader, voter (a voter that does not lead), candidate, or follower (does not vote)
+    #: One of leader, voter (a voter that is not the leader), candidate, or follower (a non-voting node).
     role: str
     leader_id: str | None
     term: int
@@ -109,16 +109,16 @@ class ReplicaStatus:
     chain: str
     ready: bool
     voters: tuple[str, ...]
-    #: voters that answered lately (as the leader knows it; elsewhere the ones connected)
+    #: On the leader, the voters that responded recently. On other replicas, the connected voters.
     voters_heard: tuple[str, ...]
-    #: since the last word from the leader (on the leader itself: from a quorum), or NEVER_MS
+    #: Time since the last contact with the leader (on the leader: with a quorum), or NEVER_MS.
     contact_age_ms: int
     clock_ms: int
     halted: str | None = None
     read_only: str | None = None
-    #: why a follower has no connection to any voter; empty while it has one, and on a voter
+    #: Why a follower is not connected to any voter. Empty while it is connected, and always empty on a voter.
     trouble: str = ""
-    #: voters that were turned away, or excluded because their disk lost data, and why (as this voter knows it)
+    #: The voters that this voter rejected or knows to be excluded because of data loss, each with the reason.
     refused: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -127,16 +127,16 @@ class ReplicaStatus:
 
     @property
     def why_unfit(self) -> str:
-        """Why a node with this replica should be given no new work; empty when it may get some."""
+        """The reason that this node should not be assigned new jobs, or an empty string if it is schedulable."""
         if self.halted or self.read_only:
             return self.halted or self.read_only or ""
-        # Without the age: a changing sentence would be a new fact at every heartbeat.
-        return "it has not heard of the cluster's leader lately" if self.contact_age_ms > STALE_VIEW_MS else ""
+        # Omit the contact age, because a changing message would update the node's facts with every heartbeat.
+        return "no recent contact with the cluster leader" if self.contact_age_ms > STALE_VIEW_MS else ""
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The voters from the entry at `index` on; 0 is the list that a cluster begins with and no entry holds."""
+    """The voters from the entry at `index` on. Index 0 denotes the initial voters, which are not in any entry."""
 
     index: int
     voters: tuple[VoterInfo, ...]
@@ -151,13 +151,15 @@ class Configuration:
         return len(self.voters) // 2 + 1
 
     def of(self, node: str) -> VoterInfo | None:
-        """The voter of that name, if it is one."""
+        """Return the voter with this name, or None."""
         return next((v for v in self.voters if v.node == node), None)
 
 
 @dataclass(frozen=True, slots=True)
 class VoterState:
-    """A voter, or one that catches up, as the leader sees it. `silent_ms` is since it last answered."""
+    """The leader's view of a voter or a node catching up to become one. `silent_ms` is the time since its last
+    response.
+    """
 
     node: str
     state: str
@@ -168,10 +170,10 @@ class VoterState:
 
 
 class Replica(Protocol):
-    """Callable from any asyncio loop of the process."""
+    """A replica of the cluster state. Its methods can be called from any asyncio event loop in the process."""
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
-        """Commit encoded commands together, in order; one result each. Raises ReplicaError."""
+        """Commit encoded commands together and in order, and return one result per command. Raises ReplicaError."""
         ...
 
     async def read(
@@ -186,47 +188,52 @@ class Replica(Protocol):
         ...
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
-        """Wait until `index` is applied or the time is over; returns the applied index."""
+        """Wait until `index` is applied or the timeout expires, and return the applied index."""
         ...
 
     def status(self) -> ReplicaStatus: ...
 
     def live_state(self) -> State | None:
-        """The state itself, for single look-ups by key from any thread. It may change meanwhile."""
+        """Return the live state for single lookups by key from any thread. The state may change concurrently."""
         ...
 
     async def transfer_leadership(self, target: str | None = None) -> str:
-        """Hand leadership to a voter; returns who leads then. Raises NoLeader when none could take it."""
+        """Transfer leadership to a voter and return the new leader. Raises NoLeader if no voter could take over."""
         ...
 
     async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> Configuration:
-        """At the leader: let the log of `voter` catch up and make it a voter. Repeating the request is safe.
+        """Replicate the log to `voter` until it has caught up, then make it a voter. Call this on the leader.
 
-        Raises ChangeRefused and NoLeader (nothing was changed), OutcomeUnknown, Halted.
+        The request is idempotent. Raises ChangeRefused or NoLeader if nothing was changed, and may also raise
+        OutcomeUnknown or Halted.
         """
         ...
 
     async def remove_voter(self, name: str, *, request: str = "") -> Configuration:
-        """At the leader: remove a voter; a leader that removes itself hands over first and raises NoLeader.
+        """Remove a voter. Call this on the leader.
 
-        Raises as `add_voter` does.
+        A leader that is asked to remove itself transfers leadership and raises NoLeader. The other exceptions are the
+        same as for `add_voter`.
         """
         ...
 
     async def voter_states(self) -> list[VoterState]:
-        """The voters and their progress, as far as this replica knows; the leader knows all of it. Raises Halted."""
+        """Return the voters and their replication progress. Only the leader has complete information. Raises Halted."""
         ...
 
     async def stop(self) -> None: ...
 
 
 def why_no_leader(voters: Sequence[str], heard: Collection[str]) -> str:
-    """Why there is no leader, as a sentence; `heard` are the voters that somebody is connected to."""
-    there = [voter for voter in voters if voter in heard]
-    silent = [voter for voter in voters if voter not in heard]
-    if len(there) <= len(voters) // 2:
+    """Explain why there is no leader. `heard` contains the voters that are known to be reachable."""
+    reachable = [voter for voter in voters if voter in heard]
+    unreachable = [voter for voter in voters if voter not in heard]
+    if len(reachable) <= len(voters) // 2:
         return (
-            f"the quorum is lost: {len(silent)} of {len(voters)} voters are not heard ({', '.join(silent)}); "
-            "nothing new is accepted until a majority runs and is connected"
+            f"quorum lost: {len(unreachable)} of {len(voters)} voters unreachable ({', '.join(unreachable)}); "
+            "no writes are accepted until a majority of the voters is running and connected"
         )
-    return f"a majority is heard ({', '.join(there)}) and has elected no leader yet; nothing new is accepted"
+    return (
+        f"a majority of the voters is reachable ({', '.join(reachable)}) but has not elected a leader yet; "
+        "no writes are accepted"
+    )

@@ -1,11 +1,11 @@
-"""Snapshot files: a header, the rows of each table, a checksum.
+"""The snapshot file format: a header, the rows of each table, and a checksum.
 
     magic "RRSNAP1\\n"
     frame*      4-byte big-endian length, then msgpack
         1st     Header
-        then    ["table", [row, ...]]   up to FRAME_ROWS rows a frame, tables in the order of the schema
+        then    ["table", [row, ...]]   up to FRAME_ROWS rows per frame, tables in schema order
         last    ["end", number of rows]
-    sha256 of everything before it (32 bytes)
+    SHA-256 digest of all preceding bytes (32 bytes)
 
 A reader verifies the checksum of the whole file first.
 """
@@ -28,7 +28,7 @@ from statemachine.schema import TABLES, Row
 from statemachine.schema.work import Work
 from statemachine.state import TableCopies
 
-#: fields by table whose values many rows share; empty dicts are shared as well
+#: For each table, the fields whose values are interned because many rows share them. Empty dicts are also shared.
 _TEXTS = {
     "jobs": ("work", "work_type", "config", "peer"),
     "artifacts": ("kind", "config", "name", "job", "holders"),
@@ -39,17 +39,17 @@ _NOTHING: dict[str, Any] = {}
 
 
 class Interner:
-    """Interns texts that many rows share, while a snapshot is loaded.
+    """Interns strings that many rows share while a snapshot is loaded.
 
-    Decoded rows have a copy of each text, which takes a third of the memory at a million items. The rows are frozen,
-    but nothing else refers to them yet.
+    Each decoded row has its own copy of every string, which accounts for a third of the memory at a million work items.
+    Modifying the frozen rows is safe because nothing else refers to them yet.
     """
 
     def __init__(self) -> None:
         self._seen: dict[Any, Any] = {}
 
     def share(self, table: str, rows: list[Row]) -> None:
-        """Replace values of new rows by equal ones that were seen before."""
+        """Replace the field values of new rows with equal values that were seen before."""
         if table == "work":
             for row in rows:
                 spec = cast(Work, row).spec
@@ -66,21 +66,21 @@ class Interner:
         seen = self._seen
         for name in fields:
             value = getattr(row, name)
-            known = seen.setdefault(value, value)
-            if known is not value:
-                force_setattr(row, name, known)
+            interned = seen.setdefault(value, value)
+            if interned is not value:
+                force_setattr(row, name, interned)
 
 
 MAGIC = b"RRSNAP1\n"
 FORMAT = 1
-#: rows a frame; small enough that a writer thread hands the interpreter back often
+#: Rows per frame. It is small enough that a writer thread releases the GIL frequently.
 FRAME_ROWS = 256
-#: nothing this format writes comes near this
+#: Sanity limit, far above the size of any frame that the writer produces.
 MAX_FRAME_BYTES = 64 * 1024 * 1024
 
 CHECKSUM_BYTES = 32
 _CHUNK_BYTES = 1 << 20
-#: name of the last section; no table is called so
+#: The name of the last section, which differs from every table name.
 _END = "end"
 
 T = TypeVar("T")
@@ -89,11 +89,11 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 class SnapshotDamaged(Exception):  # noqa: N818 - names a state of the file
-    """The file is not what was written; the text says where it stops making sense."""
+    """The snapshot file is corrupt. The message describes the defect."""
 
 
 class Header(Struct, frozen=True):
-    """What the file holds. `chain` is the running digest at `index`."""
+    """The metadata of a snapshot. `chain` is the running digest at `index`."""
 
     format: int
     cluster_id: str
@@ -102,7 +102,7 @@ class Header(Struct, frozen=True):
     voters: tuple[str, ...]
     feature_level: int
     chain: bytes
-    #: rows by table, for people
+    #: The number of rows in each table, for display only.
     rows: dict[str, int] = {}
 
 
@@ -112,39 +112,41 @@ _number = msgspec.msgpack.Decoder(int)
 
 
 class FrozenState(Struct, frozen=True):
-    """A consistent view of all tables, in their order. The rows are frozen, so they are shared."""
+    """A consistent view of all tables, in schema order. Rows are immutable, so they are shared with the live state."""
 
     index: int
     term: int
     chain: bytes
     feature_level: int
     tables: dict[str, Collection[Row]]
-    #: the table copies that do not change until `release`; None when this view has lists of its own
+    #: The table copies that stay frozen until `release`, or None if this view has its own lists of rows.
     copies: TableCopies | None
 
     def release(self) -> None:
-        """Call when it is written, on the thread that applies entries."""
+        """Release the view after it has been written. Call this on the thread that applies entries."""
         if self.copies is not None:
             self.copies.release()
 
 
 def freeze(machine: StateMachine) -> FrozenState:
-    """View the present state, on the thread that applies entries. `release` it once it is written.
+    """Return a view of the current state. Call this on the thread that applies entries, and `release` it after writing.
 
-    The first view uses the copies of the long tables and costs nothing; a second one at the same time lists all rows.
+    The first view is cheap because it uses the standing copies of large tables. A second concurrent view must list all
+    rows.
     """
     state = machine.state
-    held = state.copies.freeze(state.tables)
-    shown = held or {}
+    frozen_copies = state.copies.freeze(state.tables)
+    copied_tables = frozen_copies or {}
     tables: dict[str, Collection[Row]] = {
-        name: shown[name].values() if name in shown else list(rows.values()) for name, rows in state.tables.items()
+        name: copied_tables[name].values() if name in copied_tables else list(rows.values())
+        for name, rows in state.tables.items()
     }
-    copies = state.copies if held is not None else None
+    copies = state.copies if frozen_copies is not None else None
     return FrozenState(machine.index, machine.term, machine.chain, state.cluster.feature_level, tables, copies)
 
 
 def header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> Header:
-    """The header for a frozen view."""
+    """Return the header for a frozen view."""
     return Header(
         format=FORMAT,
         cluster_id=cluster_id,
@@ -158,7 +160,7 @@ def header(frozen: FrozenState, cluster_id: str, voters: tuple[str, ...]) -> Hea
 
 
 def write(frozen: FrozenState, head: Header, out: BinaryIO) -> bytes:
-    """Stream the snapshot; returns its sha256. The caller makes it durable."""
+    """Write the snapshot to a stream and return its SHA-256 digest. The caller must sync the file to disk."""
     digest = hashlib.sha256()
 
     def put(data: bytes) -> None:
@@ -174,9 +176,9 @@ def write(frozen: FrozenState, head: Header, out: BinaryIO) -> bytes:
     total = 0
     for name, rows in frozen.tables.items():
         total += len(rows)
-        each = iter(rows)
-        while part := list(islice(each, FRAME_ROWS)):
-            frame((name, part))
+        row_iterator = iter(rows)
+        while batch := list(islice(row_iterator, FRAME_ROWS)):
+            frame((name, batch))
     frame((_END, total))
     checksum = digest.digest()
     out.write(checksum)
@@ -184,38 +186,38 @@ def write(frozen: FrozenState, head: Header, out: BinaryIO) -> bytes:
 
 
 def read_header(src: BinaryIO) -> Header:
-    """Read the header alone, unverified; for listings and offers."""
+    """Read only the header, without verifying the checksum, for listing snapshots and offering them to other nodes."""
     if src.read(len(MAGIC)) != MAGIC:
-        raise SnapshotDamaged("the file does not start like a snapshot")
+        raise SnapshotDamaged("the file does not start with the snapshot signature")
     size = int.from_bytes(src.read(4), "big")
     if size > MAX_FRAME_BYTES:
-        raise SnapshotDamaged("a frame has an absurd length")
+        raise SnapshotDamaged("the header frame exceeds the maximum frame size")
     return _header(src.read(size))
 
 
 def read(src: BinaryIO) -> tuple[Header, StateMachine]:
-    """Verify and load a snapshot into a new machine; `src` can seek, and is read twice.
+    """Verify a snapshot and load it into a new state machine. `src` must be seekable, because it is read twice.
 
-    Raises SnapshotDamaged with a sentence; the caller adds the file's name.
+    Raises SnapshotDamaged. The caller adds the file name to the message.
     """
     end = _verified(src)
     src.seek(len(MAGIC))
     frames = _frames(src, end)
     head = _header(next(frames, b""))
-    collects = gc.isenabled()
-    # Nothing that is made here is garbage, and looking for some again and again takes longer than the loading.
+    gc_was_enabled = gc.isenabled()
+    # Loading creates no garbage, and repeated garbage collections would take longer than the loading itself.
     gc.disable()
     try:
         return head, _load(head, frames)
     finally:
-        if collects:
+        if gc_was_enabled:
             gc.enable()
 
 
 def _verified(src: BinaryIO) -> int:
-    """Where the checksum begins, after everything before it agreed with it."""
+    """Verify the file's checksum and return the offset at which the checksum starts."""
     if src.read(len(MAGIC)) != MAGIC:
-        raise SnapshotDamaged("the file does not start like a snapshot")
+        raise SnapshotDamaged("the file does not start with the snapshot signature")
     digest = hashlib.sha256(MAGIC)
     end, tail = len(MAGIC), b""
     while chunk := src.read(_CHUNK_BYTES):
@@ -224,17 +226,17 @@ def _verified(src: BinaryIO) -> int:
         digest.update(body[:-CHECKSUM_BYTES])
         end += max(len(body) - CHECKSUM_BYTES, 0)
     if digest.digest() != tail:
-        raise SnapshotDamaged("its checksum does not match its content: it was cut short or changed")
+        raise SnapshotDamaged("checksum mismatch: the file is truncated or corrupt")
     return end
 
 
 def _frames(src: BinaryIO, end: int) -> Iterator[bytes]:
-    at = len(MAGIC)
-    while at < end:
+    offset = len(MAGIC)
+    while offset < end:
         size = int.from_bytes(src.read(4), "big")
-        at += 4 + size
-        if at > end:
-            raise SnapshotDamaged("it ends in the middle of a frame")
+        offset += 4 + size
+        if offset > end:
+            raise SnapshotDamaged("the file ends in the middle of a frame")
         yield src.read(size)
 
 
@@ -249,35 +251,39 @@ def _load(head: Header, frames: Iterator[bytes]) -> StateMachine:
     for frame in frames:
         name, raw = _decode(_section, frame, "a section")
         if name == _END:
-            if _decode(_number, raw, "its end") != count or next(frames, None) is not None:
-                raise SnapshotDamaged(f"it holds {count} rows and says otherwise")
+            if _decode(_number, raw, "the end-of-snapshot marker") != count or next(frames, None) is not None:
+                raise SnapshotDamaged(f"the end-of-snapshot marker does not match the contents (rows read: {count})")
             break
         if name not in decoders:
-            raise SnapshotDamaged(f"it has a table {name!r} that this release does not know; upgrade it")
+            raise SnapshotDamaged(f"table {name!r} is unknown to this release; upgrade to a newer release")
         rows = _decode(decoders[name], raw, f"a row of table {name}")
         count += len(rows)
         pool.share(name, rows)
         tables[name] += rows
     else:
-        raise SnapshotDamaged("it has no end")
+        raise SnapshotDamaged("the end-of-snapshot marker is missing")
     machine = StateMachine()
     try:
         machine.state.load(tables)
     except ValueError as error:
-        raise SnapshotDamaged(f"{error}; this release does not know it, upgrade it") from error
+        raise SnapshotDamaged(
+            f"{error}; this release does not support the value, so upgrade to a newer release"
+        ) from error
     machine.index, machine.term, machine.chain = head.index, head.term, head.chain
     return machine
 
 
 def _header(body: bytes) -> Header:
-    head = _decode(_head, body, "its header")
+    head = _decode(_head, body, "the header")
     if head.format != FORMAT:
-        raise SnapshotDamaged(f"it has format {head.format}, this release reads {FORMAT}; upgrade it")
+        raise SnapshotDamaged(
+            f"the snapshot has format {head.format}, but this release reads {FORMAT}; upgrade to a newer release"
+        )
     return head
 
 
-def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, what: str) -> T:
+def _decode(decoder: msgspec.msgpack.Decoder[T], data: bytes | msgspec.Raw, description: str) -> T:
     try:
         return decoder.decode(data)
     except UNDECODABLE as error:
-        raise SnapshotDamaged(f"{what} cannot be read: {error}") from error
+        raise SnapshotDamaged(f"cannot decode {description}: {error}") from error

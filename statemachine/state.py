@@ -1,10 +1,10 @@
 """The replicated state and its transactions.
 
     State         tables of frozen rows, decoded settings, and the indexes
-    Txn           the writes of one command, which `rollback` undoes when it is refused
-    TableCopies   second copies of the long tables, from which snapshots are written
+    Txn           the writes of one command, which `rollback` undoes if the command is refused
+    TableCopies   second copies of the large tables, from which snapshots are written
 
-Only `Machine` has a Txn. Everything else reads.
+Only `StateMachine` has a Txn. All other code only reads the state.
 """
 
 from __future__ import annotations
@@ -41,38 +41,38 @@ from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
-#: the feature level from which what waits for an item follows its fate: it gets its files in the order in which it was
-#: queued, finds it completed however long it waits, and is cancelled when it ends without a result
+#: The feature level from which an item's dependents receive its files in queue order, keep the completed item from
+#: being deleted while they wait, and are cancelled if the item finishes without a result.
 DEPENDENTS_LEVEL = 3
-#: tables that are written outside of a transaction; they stay short
+#: Tables that are written outside of transactions. They stay small, so they are never copied.
 NOT_COPIED = ("cluster", "events")
-#: rows from which a table is copied; listing fewer takes a millisecond
+#: Number of rows at which a table gets a second copy. Listing fewer rows takes about a millisecond.
 LONG_TABLE = 40_000
-#: delayed writes that one entry makes up for, so that none takes long
+#: Maximum number of delayed writes applied to the copies per entry, so that no entry takes long.
 MAX_WRITES = 10_000
 
 
 class TableCopies:
-    """A second copy of each long table for snapshots: frozen while it is read, then brought up to date.
+    """A second copy of each large table, which is frozen while a snapshot is written and updated afterwards.
 
-    Listing the rows of a table blocks all commands, for thirty milliseconds a million rows. Used on the thread that
-    applies entries, by one reader at a time.
+    Without the copies, listing a table's rows would block all commands for 30 ms per million rows. Use this class on
+    the thread that applies entries, with one reader at a time.
     """
 
     def __init__(self) -> None:
         self.tables: dict[str, dict[str, Row]] = {}
-        #: writes that are not in the copies yet, in order
+        #: Writes that have not been applied to the copies yet, in order.
         self._delayed: list[tuple[str, str, Row | None]] = []
         self._read = False
 
     def add_long(self, tables: Mapping[str, Mapping[str, Row]]) -> None:
-        """Copy the tables that have become long."""
+        """Create copies of the tables that have grown large."""
         for name, rows in tables.items():
             if len(rows) >= LONG_TABLE and name not in NOT_COPIED and name not in self.tables:
                 self.tables[name] = dict(rows)
 
     def note(self, table: str, key: str, row: Row | None) -> None:
-        """A row of a copied table was written, or deleted."""
+        """Queue a write to a copied table. `row` is None for a deletion."""
         self._delayed.append((table, key, row))
 
     def catch_up(self) -> None:
@@ -87,7 +87,7 @@ class TableCopies:
         del self._delayed[:MAX_WRITES]
 
     def freeze(self, tables: Mapping[str, Mapping[str, Row]]) -> Mapping[str, Mapping[str, Row]] | None:
-        """The copies as of now, unchanged until `release`; None while they are being read."""
+        """Return up-to-date copies that stay unchanged until `release`, or None if they are already being read."""
         if self._read:
             return None
         while self._delayed:
@@ -97,17 +97,17 @@ class TableCopies:
         return self.tables
 
     def release(self) -> None:
-        """The copies were read."""
+        """Allow updates again after the reader has finished."""
         self._read = False
 
 
-#: the feature level at which all events of work tell its type and config, and some others more than before
+#: The feature level from which all work events include the work type and config, and some events have more details.
 TOLD_LEVEL = 3
 
 R = TypeVar("R", bound=Struct)
 S = TypeVar("S", bound=Struct)
 
-#: the needs of an item that neither it nor its template names
+#: The default resource requirements, if neither the item nor its template specifies any.
 ONE_SLOT = Needs()
 
 
@@ -149,11 +149,11 @@ class State:
         self.autoscaling = st.Autoscaling()
         self.rentals = st.Rentals()
         self.schedule = st.Schedule()
-        #: the last claim of each worker, the newest last, with its time. Each replica notes for itself what it applied;
-        #: nothing in the log may depend on it
+        #: Each external worker's latest claim and its time, newest last. This is local to the replica, so no transition
+        #: may depend on it.
         self.heard_claims: dict[str, tuple[int, ClaimWork]] = {}
         self._keyed: dict[str, Struct] = {}
-        #: by the prefix of their names, what `_named` found
+        #: The cached results of `_named`, by name prefix.
         self._of_kind: dict[str, Mapping[str, Struct]] = {}
 
     @property
@@ -163,64 +163,64 @@ class State:
 
     @property
     def voters(self) -> Voters:
-        """Who votes; nobody before the first leader has written it down."""
+        """The current voters. The list is empty until the first leader records it."""
         return self._voters.get(VOTERS_KEY) or Voters(0, "", ())
 
     def config(self, key: str) -> GameConfig | None:
         return self._keyed.get(f"config/{key}")  # type: ignore[return-value]  # `cast` would double the cost
 
     def configs(self) -> Mapping[str, GameConfig]:
-        """Configured games by key, in the order of their names."""
+        """Return the game configs by key, sorted by key."""
         return self._named("config/", GameConfig)
 
     def _named(self, prefix: str, kind: type[S]) -> Mapping[str, S]:
-        """The settings of a kind by the rest of their names, in order; kept until one is written."""
-        # Taken first: what another thread makes of older settings is not kept.
-        known = self._of_kind
-        found = known.get(prefix)
-        if found is None:
-            found = known[prefix] = {
+        """Return the settings of one group by key, sorted by key. The result is cached until a setting is written."""
+        # Read the cache reference first, so that a result that another thread computes from old settings is discarded.
+        cache = self._of_kind
+        settings = cache.get(prefix)
+        if settings is None:
+            settings = cache[prefix] = {
                 name.removeprefix(prefix): value
                 for name, value in sorted(self._keyed.items())
                 if isinstance(value, kind)
             }
-        return cast(Mapping[str, S], found)
+        return cast(Mapping[str, S], settings)
 
     def template(self, name: str) -> Template | None:
         return self._keyed.get(f"template/{name}")  # type: ignore[return-value]  # `cast` would double the cost
 
     def templates(self) -> Mapping[str, Template]:
-        """All templates by name."""
+        """Return all job templates by name."""
         return self._named("template/", Template)
 
     def project(self, name: str) -> ProjectVersions | None:
         return cast("ProjectVersions | None", self._keyed.get(f"project/{name}"))
 
     def projects(self) -> Mapping[str, ProjectVersions]:
-        """The versions of all projects."""
+        """Return the code versions of every project, by project name."""
         return self._named("project/", ProjectVersions)
 
     def host(self, name: str) -> st.Host | None:
         return cast("st.Host | None", self._keyed.get(f"host/{name}"))
 
     def hosts(self) -> Mapping[str, st.Host]:
-        """Machines without an agent, by name."""
+        """Return the SSH hosts by name."""
         return self._named("host/", st.Host)
 
     def hosts_of(self, gateway: str) -> dict[str, st.Host]:
-        """The SSH hosts of a gateway."""
+        """Return the SSH hosts that a gateway manages."""
         return {name: host for name, host in self.hosts().items() if host.gateway == gateway}
 
     def machines(self) -> Mapping[str, st.Machine]:
-        """The machines of the fleet by name."""
+        """Return the machine inventory by name."""
         return self._named("machine/", st.Machine)
 
     def needs_of(self, spec: AddWork | Stage) -> Needs:
-        """What a job of an item or stage needs: as that says, else as its template says."""
+        """Return the resource requirements of an item or stage, falling back to those of its template."""
         return spec.needs or self.needs_of_template(spec.template)
 
     def needs_of_template(self, name: str) -> Needs:
-        """What a job of a template needs when its item does not say it."""
+        """Return a template's resource requirements, which apply to items that do not specify their own."""
         template = self.template(name)
         return (template.needs if template else None) or ONE_SLOT
 
@@ -228,14 +228,14 @@ class State:
         return cast("st.Controller | None", self._keyed.get(f"controller/{name}")) or st.Controller()
 
     def load(self, tables: Mapping[str, Iterable[Row]]) -> None:
-        """Fill an empty state with rows, settings first (deadlines depend on them)."""
+        """Load rows into an empty state. Settings are loaded first, because deadlines depend on them."""
         for name in sorted(tables, key=lambda name: name != "settings"):
             rows, key_of = self.tables[name], KEYS[name]
             rows.update((key_of(row), row) for row in tables[name])
-            keep = self.index.updaters.get(name)
-            if keep is not None:
+            update_index = self.index.updaters.get(name)
+            if update_index is not None:
                 for key, row in rows.items():
-                    keep(key, None, row)
+                    update_index(key, None, row)
             if name == "settings":
                 for key, setting in self.settings.items():
                     self.apply_setting(key, setting.value)
@@ -247,14 +247,14 @@ class State:
         self._queue_all()
 
     def due_ms(self, table: str, key: str) -> int:
-        """The true deadline of a row; 0 is never, also for a deleted one."""
+        """Return a row's actual deadline, or 0 if the row has no deadline or has been deleted."""
         row = self.tables[table].get(key)
         if row is None or (isinstance(row, Work) and self._is_awaited(row)):
             return 0
         return deadlines.effective_due(table, row, self.peers, self.timing, self.retention, self.cluster.feature_level)
 
     def _is_awaited(self, row: Work) -> bool:
-        """Whether an item is kept because others that depend on it may still run."""
+        """Return whether a completed item must be retained because items that depend on it may still run."""
         return (
             row.status is WorkStatus.COMPLETED
             and row.work in self.index.dependents
@@ -262,30 +262,30 @@ class State:
         )
 
     def _queue_all(self) -> None:
-        """Put every row at its place in the deadline queue."""
+        """Rebuild the deadline queue from all rows."""
         for name, due in deadlines.DUE_TIMES.items():
             dues = ((key, due(row, self.timing, self.retention)) for key, row in self.tables[name].items())
             self.index.queued[name] = {key: at for key, at in dues if at}
         self.index.requeue()
 
     def _look_again(self, tables: Iterable[str]) -> None:
-        """Some rows of these tables may be due earlier than they were."""
+        """Reschedule the rows of these tables, because their deadlines may have moved earlier."""
         for name in tables:
             due = deadlines.DUE_TIMES[name]
             for key, row in self.tables[name].items():
                 self.index.schedule(name, key, due(row, self.timing, self.retention))
 
     def apply_setting(self, name: str, text: str) -> None:
-        """Take a setting's value into use."""
+        """Decode a setting's value and put it into effect."""
         value = settings_codec.decode(name, text)
         if isinstance(value, st.Timing):
-            before, self.timing = self.timing, value
-            self._look_again(deadlines.tables_due_earlier(before, value))
+            old_timing, self.timing = self.timing, value
+            self._look_again(deadlines.tables_due_earlier(old_timing, value))
         elif isinstance(value, st.Limits):
             self.limits = value
         elif isinstance(value, st.Retention):
-            kept, self.retention = self.retention, value
-            self._look_again(deadlines.tables_due_earlier(kept, value))
+            old_retention, self.retention = self.retention, value
+            self._look_again(deadlines.tables_due_earlier(old_retention, value))
         elif isinstance(value, st.Artifacts):
             self.artifact_rules = value
         elif isinstance(value, st.Autoscaling):
@@ -301,7 +301,7 @@ class State:
                 self.settle_branch(branch)
 
     def settle_branch(self, branch: Branch) -> None:
-        """Make the settings of a branch anew, which it has while it runs."""
+        """Recompute a branch's settings, which exist only while the branch is running."""
         name, parent = f"config/{branch.branch}", branch.spec.parent
         self._of_kind = {}
         if branch.status is not BranchStatus.RUNNING:
@@ -319,7 +319,7 @@ class State:
 
 
 class TableWrites(Generic[R]):
-    """One table in a transaction, which records every write for its rollback and for the digest."""
+    """A table within a transaction. It records every write, for rollback and for the digest."""
 
     __slots__ = ("_noun", "_undoes", "_writes", "due", "get", "keep", "name", "rows")
 
@@ -327,9 +327,9 @@ class TableWrites(Generic[R]):
         state = txn.state
         self.name = name
         self.rows = cast(dict[str, R], state.tables[name])
-        #: the row, or None
+        #: Returns the row for a key, or None.
         self.get: Callable[[str], R | None] = self.rows.get
-        #: updates the indexes, where the table has any
+        #: Updates the table's indexes. None if the table has no indexes.
         self.keep = state.index.updaters.get(name)
         self.due = deadlines.DUE_TIMES.get(name)
         self._undoes = txn.undo.append
@@ -337,7 +337,7 @@ class TableWrites(Generic[R]):
         self._noun = noun
 
     def require(self, key: str) -> R:
-        """The row, or a refusal that names it."""
+        """Return the row for a key, or refuse the command if it does not exist."""
         row = self.rows.get(key)
         if row is None:
             raise Refused(Code.NOT_FOUND, f"no {self._noun} {key!r} is known")
@@ -352,7 +352,7 @@ class TableWrites(Generic[R]):
         return row
 
     def change(self, key: str, **fields: Any) -> R:
-        """Write some fields of a row that is there. The digest chain takes in these fields, not the whole row again."""
+        """Update fields of an existing row. Only these fields, not the whole row, are added to the digest chain."""
         rows = self.rows
         old = rows[key]
         row = rows[key] = replace(old, **fields)
@@ -361,7 +361,7 @@ class TableWrites(Generic[R]):
         return row
 
     def delete(self, key: str) -> None:
-        """Remove a row that is there."""
+        """Delete an existing row."""
         old = self.rows.pop(key)
         self._undoes((self, key, old, None))
         self._writes((self.name, key, None))
@@ -371,10 +371,10 @@ class TableWrites(Generic[R]):
 
 
 class Txn:
-    """The writes of one command: made in place, and undone by `rollback`.
+    """The writes of one command, which are made in place and undone by `rollback`.
 
-    One object serves a machine for its life. The counters of the cluster's row are plain numbers here, since almost
-    every command counts one of them on; the row itself is written once an entry, by `finish`.
+    A state machine reuses one instance for its whole lifetime. The counters of the cluster row are plain attributes
+    here, because almost every command increments one. `finish` writes the row itself once per entry.
     """
 
     def __init__(self, state: State) -> None:
@@ -385,9 +385,9 @@ class Txn:
         self.fence = 0
         self.seq = 0
         self.event_seq = 0
-        #: what the entry wrote so far, in order: (table, key, row | changed fields | None) and events
+        #: The current entry's writes so far, in order: (table, key, row | changed fields | None) and events.
         self.written: list[tuple[str, str, Any]] = []
-        #: what the command wrote, in order: (table, key, row before, row)
+        #: The current command's writes, in order: (table, key, old row, new row).
         self.undo: list[tuple[TableWrites[Any], str, Any, Any]] = []
         self._mark = (self.cluster, 0, 0, 0, 0)
         self._events = state.events
@@ -416,7 +416,7 @@ class Txn:
         self.voters: TableWrites[Voters] = TableWrites(self, "voters", "list of voters")
 
     def begin(self, index: int, cluster: Cluster) -> None:
-        """The commands that follow are those of the entry at `index`; its stamp made `cluster` of the cluster's row."""
+        """Start the entry at `index`. `cluster` is the cluster row after the entry's timestamp was applied."""
         self.index = index
         self.now_ms = cluster.clock_ms
         self.cluster = cluster
@@ -427,25 +427,25 @@ class Txn:
         self._mark = (cluster, self.fence, self.seq, self.event_seq, 0)
 
     def next_seq(self) -> int:
-        """The next sequence number: the order in which rows came to be."""
+        """Return the next sequence number. Sequence numbers record the order in which rows were created."""
         self.seq += 1
         return self.seq
 
     def next_fence(self) -> int:
-        """A fence that nobody held before."""
+        """Return a new, unique fencing token."""
         self.fence += 1
         return self.fence
 
     def told(self, **detail: str) -> dict[str, str]:
-        """Details that events have since `TOLD_LEVEL`."""
+        """Return the given event details at `TOLD_LEVEL` or above, and no details below that level."""
         return detail if self.cluster.feature_level >= TOLD_LEVEL else {}
 
     def subject(self, row: AddWork | Job) -> dict[str, str]:
-        """By what events of an item and its jobs are found: its type and its config."""
+        """Return the event details by which the events of an item and its jobs are filtered: work type and config."""
         return {"type": row.work_type, "config": row.config} if self.cluster.feature_level >= TOLD_LEVEL else {}
 
     def emit(self, kind: str, key: str, **detail: str) -> None:
-        """Append an event to the ring: what happened, in the past tense. Empty details are left out."""
+        """Append an event to the ring buffer, omitting empty details. `kind` is the event's name in the past tense."""
         if "" in detail.values():
             for name in [*detail]:
                 if not detail[name]:
@@ -458,12 +458,12 @@ class Txn:
         """Keep the command's writes and update the indexes."""
         state = self.state
         for table, key, old, row in self.undo:
-            keep, due = table.keep, table.due
-            moved = keep(key, old, row) if keep is not None else old is None
+            update_index, due = table.keep, table.due
+            moved = update_index(key, old, row) if update_index is not None else old is None
             if moved and due is not None and row is not None:
-                at = due(row, state.timing, state.retention)
-                if at:
-                    state.index.schedule(table.name, key, at)
+                due_ms = due(row, state.timing, state.retention)
+                if due_ms:
+                    state.index.schedule(table.name, key, due_ms)
         copied = state.copies.tables
         if copied:
             for table, key, _, row in self.undo:
@@ -499,13 +499,13 @@ class Txn:
         del self.written[written:]
 
     def finish(self) -> list[tuple[str, str, Any]]:
-        """Write the cluster's row and delete old events; returns the writes of the entry, in order."""
+        """Write the cluster row, delete old events, and return the entry's writes in order."""
         state = self.state
         cluster = replace(self.cluster, fence=self.fence, seq=self.seq, event_seq=self.event_seq)
         if cluster != state.cluster:
             state.cluster = state.tables["cluster"][CLUSTER_KEY] = cluster
             self.written.append(("cluster", CLUSTER_KEY, cluster))
-        # Numbers are consecutive, so the ones that fall out are known.
+        # Event numbers are consecutive, so the events to delete can be computed without a scan.
         for seq in range(self.event_seq - len(state.events) + 1, self.event_seq - state.limits.events + 1):
             del state.events[str(seq)]
         state.copies.catch_up()

@@ -1,4 +1,4 @@
-"""Sums of match results: exact, so that a match can be taken out again."""
+"""Exact sums of match results, so that a voided match can be subtracted again."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from statemachine.types import MatchResult, Tally
 
 
 class ConfigResults(Struct, frozen=True):
-    """What a rating needs to know of one config."""
+    """The data needed to compute the ratings of one config."""
 
     config: str
     standings: tuple[PairStanding, ...]
     models: dict[str, Model]
-    #: by the key of a pair, the games that promoted one of the two
+    #: For each pair key, the games that led to the promotion of one of the two players.
     promoting: dict[str, MatchResult] = {}
 
 
 def games_of(tally: Iterable[Tally]) -> int:
-    """How many games were played."""
+    """Return the total number of games."""
     return sum([t.games for t in tally])
 
 
 def score_of(tally: Iterable[Tally]) -> tuple[int, int, int]:
-    """Games that a won, that were drawn, and that b won."""
+    """Return the wins, draws and losses from the point of view of player a."""
     won = drawn = lost = 0
     for t in tally:
         won += t.wins_a
@@ -38,7 +38,7 @@ def score_of(tally: Iterable[Tally]) -> tuple[int, int, int]:
 
 
 def score_of_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
-    """Games won, drawn and lost by a program's counts; of `games` and `wins` alone, the others are lost."""
+    """Return the wins, draws and losses from a job's counts. Without a `losses` count, all other games are losses."""
     if "wins" not in counts or lacks_losses(counts):
         return 0, 0, 0
     won, drawn = counts["wins"], counts.get("draws", 0)
@@ -46,12 +46,12 @@ def score_of_counts(counts: Mapping[str, int]) -> tuple[int, int, int]:
 
 
 def lacks_losses(counts: Mapping[str, int]) -> bool:
-    """Whether wins were counted, and nothing says how many games were not won."""
+    """Return whether the counts include wins but neither losses nor the total number of games."""
     return "wins" in counts and "losses" not in counts and "games" not in counts
 
 
 def flipped(result: MatchResult) -> MatchResult:
-    """The same games from the other side."""
+    """Return the same result from the other player's point of view."""
     tally = tuple(
         Tally(seats_a=t.seats_b, seats_b=t.seats_a, wins_a=t.wins_b, wins_b=t.wins_a, draws=t.draws)
         for t in result.tally
@@ -60,28 +60,28 @@ def flipped(result: MatchResult) -> MatchResult:
 
 
 def sum_tallies(old: tuple[Tally, ...], more: tuple[Tally, ...], sign: int) -> tuple[Tally, ...]:
-    """Sum tallies by seats, in the order of the seats."""
+    """Add tallies (or subtract them if `sign` is -1), grouped and sorted by seat counts."""
     sums: dict[tuple[int, int], tuple[int, int, int]] = {
         (t.seats_a, t.seats_b): (t.wins_a, t.wins_b, t.draws) for t in old
     }
     for t in more:
-        w, v, d = sums.get((t.seats_a, t.seats_b), (0, 0, 0))
-        sums[t.seats_a, t.seats_b] = (w + sign * t.wins_a, v + sign * t.wins_b, d + sign * t.draws)
+        wins, losses, draws = sums.get((t.seats_a, t.seats_b), (0, 0, 0))
+        sums[t.seats_a, t.seats_b] = (wins + sign * t.wins_a, losses + sign * t.wins_b, draws + sign * t.draws)
     return tuple(
-        Tally(seats_a=a, seats_b=b, wins_a=w, wins_b=v, draws=d)
-        for (a, b), (w, v, d) in sorted(sums.items())
-        if w or v or d
+        Tally(seats_a=a, seats_b=b, wins_a=wins, wins_b=losses, draws=draws)
+        for (a, b), (wins, losses, draws) in sorted(sums.items())
+        if wins or losses or draws
     )
 
 
 def sum_histograms(old: tuple[int, ...], more: tuple[int, ...], sign: int) -> tuple[int, ...]:
-    """Add histograms bin by bin; an empty one adds nothing."""
+    """Add histograms bin by bin (or subtract them if `sign` is -1). Missing bins count as zero."""
     width = max(len(old), len(more))
     return tuple((old[i] if i < len(old) else 0) + sign * (more[i] if i < len(more) else 0) for i in range(width))
 
 
 def bins_of(row: MatchResult | PairStanding) -> tuple[int, ...]:
-    """How often a took how many points: groups of games where all are in groups, else lost, drawn and won games."""
+    """Return the histogram of player a's points per group, or (losses, draws, wins) if not all games are in groups."""
     bins = row.histogram
     if sum(bins) * (len(bins) - 1) == 2 * games_of(row.tally):
         return bins
@@ -89,7 +89,7 @@ def bins_of(row: MatchResult | PairStanding) -> tuple[int, ...]:
 
 
 def added(row: PairStanding, result: MatchResult, sign: int) -> PairStanding:
-    """The sums of a pair with one match more, or one less (-1)."""
+    """Return a pair's standing with a match added, or subtracted if `sign` is -1."""
     side = result if result.a == row.a else flipped(result)
     return replace(
         row,

@@ -1,4 +1,4 @@
-"""Values that commands and rows share: bounded text and numbers, and small frozen Structs."""
+"""Value types shared by commands and rows: bounded strings and numbers, and small frozen Structs."""
 
 from __future__ import annotations
 
@@ -10,40 +10,40 @@ from msgspec import Meta, Struct
 
 from statemachine.feature_levels import Since
 
-#: `$` alone would let a trailing newline through
+#: The lookahead is needed because `$` also matches before a trailing newline.
 NAME = r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]*$(?!\n)"
 Id = Annotated[str, Meta(min_length=1, max_length=128, pattern=NAME)]
-#: an Id that names something which is there already: it needs no form of its own, one that nothing has is refused
+#: A reference to an existing Id. Its format is not validated, because an unknown reference is rejected anyway.
 Ref = Annotated[str, Meta(min_length=1, max_length=128)]
-#: shorter than an Id, because the names of its jobs and matches are made from it; `work.add` checks its form
+#: Shorter than an Id, because job and match IDs are derived from it. `work.add` validates its format.
 WorkId = Annotated[str, Meta(min_length=1, max_length=96)]
-#: shorter still, because its evaluations are work items that are named after it
+#: Shorter than a WorkId, because the IDs of a gauntlet's evaluation items are derived from it.
 GauntletId = Annotated[str, Meta(min_length=1, max_length=80, pattern=NAME)]
-#: the same for a search
+#: Shorter than a WorkId, because the IDs of a search's evaluation items are derived from it.
 SearchId = Annotated[str, Meta(min_length=1, max_length=64, pattern=NAME)]
-#: short enough that names of items and participants can be made from several
+#: Short enough that several parts can be combined into the name of a work item or player.
 NamePart = Annotated[str, Meta(min_length=1, max_length=32, pattern=NAME)]
-#: sha256 of a file's bytes, in lower-case hex
+#: The SHA-256 digest of a file, in lower-case hex.
 HEX = r"^[0-9a-f]{64}$(?!\n)"
 HEX_OR_NOTHING = f"{HEX}|^$"
 Digest = Annotated[str, Meta(pattern=HEX)]
 Text = Annotated[str, Meta(max_length=4096)]
 Short = Annotated[str, Meta(max_length=256)]
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
-#: small enough that the sum of millions of them is still an integer of the wire format
+#: Small enough that the sum of millions of counts still fits in a wire format integer.
 MAX_COUNT = 2**40
 Count = Annotated[int, Meta(ge=0, le=MAX_COUNT)]
 Priority = Annotated[int, Meta(ge=0, le=1000)]
 Elo = Annotated[int, Meta(ge=-4_000, le=4_000)]
 Counts = Annotated[dict[Short, Count], Meta(max_length=64)]
-#: what a node knows of programs, by the name of a template or the digest of a project's version: why they cannot run
-#: there, or an empty text for a version that is ready
+#: A node's program status, by template name or code version digest: the reason that the program cannot run on the node,
+#: or an empty string for a version that is ready.
 Programs = Annotated[dict[Short, Text], Meta(max_length=256)]
-#: opaque parameters; numbers travel as canonical decimal text
+#: Opaque parameters. Numbers are encoded as canonical decimal strings.
 Params = Annotated[dict[Short, Text], Meta(max_length=128)]
 
 
-#: long enough for `node:` and a node's id
+#: Long enough for `node:` followed by a node ID.
 TokenName = Annotated[str, Meta(min_length=1, max_length=140, pattern=NAME)]
 
 
@@ -52,7 +52,7 @@ _REST = ascii_letters + digits + "._:@/+-"
 
 
 def is_name(text: str) -> bool:
-    """Whether a text that is not empty has the form of an Id, four times faster than its pattern."""
+    """Return whether a non-empty string has the format of an Id. This is four times faster than the regex."""
     return text[0] in _FIRST and not text.strip(_REST)
 
 
@@ -63,34 +63,34 @@ class TextEnum(StrEnum):
 
 
 class Scope(StrEnum):
-    """What a token is good for."""
+    """The permissions of a token."""
 
-    #: every question
+    #: All read requests.
     READ = "read"
-    #: and the queue: add, cancel, retry, stop
+    #: All read requests, and queue operations: add, cancel, retry and stop.
     SUBMIT = "submit"
-    #: every question, and what the agent of one node sends
+    #: All read requests, and the requests that one node's agent sends.
     NODE = "node"
-    #: everything
+    #: All requests.
     ADMIN = "admin"
-    #: buying a node token, nothing else
+    #: Only exchanging this token for a node token.
     JOIN = "join"
 
 
 class Format(StrEnum):
-    """In which order the players of a plan meet, and when it is over."""
+    """The format of a match plan, which determines its pairings and when it finishes."""
 
-    #: everybody meets everybody
+    #: Every player plays every other player.
     ROUND_ROBIN = "round-robin"
-    #: who loses a match is out
+    #: A player is eliminated after losing one match.
     SINGLE_ELIMINATION = "single-elimination"
-    #: who loses two matches is out
+    #: A player is eliminated after losing two matches.
     DOUBLE_ELIMINATION = "double-elimination"
-    #: a number of rounds in which players of equal points meet
+    #: A fixed number of rounds, in which players with equal scores are paired.
     SWISS = "swiss"
-    #: two players, until one is known to be stronger or neither by much
+    #: Two players play until one is shown to be stronger or the difference is shown to be small.
     SEQUENTIAL = "sequential"
-    #: two players and a fixed number of games
+    #: Two players play a fixed number of games.
     FIXED = "fixed"
 
 
@@ -99,26 +99,26 @@ class Value(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True,
 
 
 class Gpu(Value, frozen=True):
-    """One GPU (or MIG instance) as its driver names it."""
+    """One GPU or MIG instance, as reported by its driver."""
 
     uuid: Id
     name: Short = ""
     memory_bytes: Natural = 0
-    #: empty when healthy, else the reason it is not offered
+    #: The reason that the GPU is not offered for jobs, or empty if it is healthy.
     fault: Short = ""
-    #: memory that programs of nobody in this cluster hold, in coarse steps
+    #: GPU memory used by processes outside this cluster, coarsely rounded.
     foreign_bytes: Natural = 0
-    #: the device that a MIG instance is a part of
+    #: For a MIG instance, the physical GPU that it belongs to.
     part_of: Short = ""
     pci: Short = ""
     power_limit_w: Natural = 0
-    #: work and heat in coarse steps, so that they are told seldom
+    #: Utilization and temperature, coarsely rounded so that changes are reported rarely.
     busy_percent: Natural = 0
     temperature_c: Natural = 0
 
 
 class GpuDrain(Value, frozen=True):
-    """A GPU that gets no new work until a moment of the cluster clock, or (0) until somebody lifts it."""
+    """A GPU that gets no new jobs until `until_ms` on the cluster clock or, if that is 0, until the drain is lifted."""
 
     gpu: Id
     reason: Short = ""
@@ -126,50 +126,51 @@ class GpuDrain(Value, frozen=True):
 
 
 class VoterInfo(Value, frozen=True):
-    """A member of the voters, where it is reached, and the log it holds (empty until that is known)."""
+    """A voter, its addresses, and the ID of its log (empty until it is known)."""
 
     node: Id
-    #: host:port between voters
+    #: The host:port for Raft traffic between voters.
     raft: Short
     url: Short = ""
     log_id: Short = ""
 
 
 class PeerFacts(Value, frozen=True):
-    """Coarse facts of a machine, sent at join and when they change."""
+    """A machine's coarse-grained properties, which its node sends when it joins and whenever they change."""
 
     hostname: Short = ""
     platform: Short = ""
     release: Short = ""
     cpu_cores: Natural = 0
-    #: how many workload processes the node takes when they need no GPU
+    #: Number of CPU-only workload processes that the node accepts.
     cpu_slots: Natural = 0
     ram_bytes: Natural = 0
     disk_bytes: Natural = 0
-    #: free above the node's floor, in coarse steps
+    #: Free disk space above the node's reserved minimum, coarsely rounded.
     disk_free_bytes: Natural = 0
     gpu_driver: Short = ""
     cuda: Short = ""
     gpus: Annotated[tuple[Gpu, ...], Meta(max_length=64)] = ()
     labels: Annotated[tuple[Short, ...], Meta(max_length=32)] = ()
-    #: the newest feature level that its release can apply
+    #: The highest feature level that the node's release supports.
     feature_level: Natural = 1
-    #: empty when the node takes work, else why it does not (low disk, no shim, ...)
+    #: The reason that the node does not accept jobs, such as low disk space or a missing shim. Empty if it is ready.
     not_ready: Short = ""
-    #: the quota of its store of files; 0 is none
+    #: The quota of the node's artifact store, or 0 if there is no quota.
     store_bytes: Natural = 0
-    # No further field: a map of 16 has another header in msgpack, so replicas of older releases would seem to diverge.
+    # Do not add fields: msgpack encodes a map of 16 entries with a different header, so replicas of older releases
+    # would appear to diverge.
 
 
 class MachineLoad(Value, frozen=True):
-    """How busy a machine is, in coarse steps."""
+    """A machine's load, coarsely rounded."""
 
     cpu_busy_percent: Natural
     ram_free_bytes: Natural
 
 
 class Needs(Value, frozen=True):
-    """What one attempt takes from a node while it runs."""
+    """The resources that a job requires on a node while it runs."""
 
     cpu_slots: Annotated[int, Meta(ge=0, le=1024)] = 1
     gpus: Annotated[int, Meta(ge=0, le=16)] = 0
@@ -177,29 +178,29 @@ class Needs(Value, frozen=True):
     ram_bytes: Natural = 0
     disk_bytes: Natural = 0
     labels: Annotated[tuple[Short, ...], Meta(max_length=8)] = ()
-    #: one of these peers; empty: any
+    #: The nodes that may run the job. If empty, any node may run it.
     peers: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
 
 
 class Input(Value, frozen=True):
-    """A file the attempt needs before it starts, placed at `inputs/<name>`."""
+    """A file that a job needs before it starts, placed at `inputs/<name>`."""
 
     name: Id
     digest: Digest
 
 
 class Take(Value, frozen=True):
-    """A file that another item makes: it becomes an input when that item completes."""
+    """An output of another work item, which becomes an input when that item completes."""
 
-    #: of the input
+    #: The name of the input.
     name: Id
     work: Ref
-    #: path or kind of the output; empty is the first one
+    #: The path or kind of the output. If empty, the first output is used.
     output: Short = ""
 
 
 class Output(Value, frozen=True):
-    """A file an attempt made: already hashed, and held by the node that reports it."""
+    """A file that a job produced. It has already been hashed and is stored on the node that reports it."""
 
     path: Short
     digest: Digest
@@ -209,7 +210,7 @@ class Output(Value, frozen=True):
 
 
 class Tally(Value, frozen=True):
-    """Games between two participants with `seats_a` seats for a and `seats_b` for b in each game."""
+    """The results of games in which player a has `seats_a` seats and player b has `seats_b` seats."""
 
     seats_a: Annotated[int, Meta(ge=1, le=8)]
     seats_b: Annotated[int, Meta(ge=1, le=8)]
@@ -223,7 +224,7 @@ class Tally(Value, frozen=True):
 
 
 class MatchResult(Value, frozen=True):
-    """What one evaluation measured. `histogram[h]` counts groups in which a took h half points."""
+    """The result of one evaluation. `histogram[h]` is the number of groups in which player a scored h half points."""
 
     a: Id
     b: Id
@@ -232,14 +233,14 @@ class MatchResult(Value, frozen=True):
 
 
 class Evidence(Value, frozen=True):
-    """Why a model was promoted or refused, in the numbers the decision was made from."""
+    """The statistics on which the decision to promote or reject a model was based."""
 
-    #: "gauntlet", "initial" or "operator"; "validation" of a refused one
+    #: One of "gauntlet", "initial" or "operator", or "validation" for a model that failed validation.
     kind: Short
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     games: Count = 0
     groups: Count = 0
-    #: log-likelihood ratio and its bounds in thousandths of a nat
+    #: The log-likelihood ratio and its bounds, in thousandths of a nat.
     llr_milli: int = 0
     lower_milli: int = 0
     upper_milli: int = 0
@@ -247,7 +248,7 @@ class Evidence(Value, frozen=True):
 
 
 class JobProgress(Value, frozen=True):
-    """Cumulative counts of a running job, and what it aims at."""
+    """The cumulative counts of a running job, and their target values."""
 
     job: Ref
     fence: Natural
@@ -256,34 +257,34 @@ class JobProgress(Value, frozen=True):
 
 
 class Beat(Value, frozen=True):
-    """One peer's sign of life. `progress` holds cumulative totals per job, at most every 30 s."""
+    """A node's heartbeat. `progress` contains the cumulative counts of each job, and is sent at most every 30 s."""
 
     peer: Ref
     incarnation: Natural
     facts: PeerFacts | None = None
     progress: Annotated[tuple[JobProgress, ...], Meta(max_length=256)] = ()
-    #: when it has changed
+    #: The machine's load, sent only when it has changed.
     load: Annotated[MachineLoad | None, Since(2)] = None
-    #: when they have changed
+    #: The status of the node's programs, sent only when it has changed.
     programs: Annotated[Programs | None, Since(3)] = None
-    #: the GPUs that running programs leave idle, when they have changed
+    #: The GPUs that running jobs leave idle, sent only when the list has changed.
     idle_gpus: Annotated[Annotated[tuple[Ref, ...], Meta(max_length=64)] | None, Since(4)] = None
 
 
-#: a finite number in decimals; their order is exact and the same everywhere
+#: A finite number as a decimal string, so that comparisons are exact and identical on every machine.
 Number = Annotated[str, Meta(max_length=32, pattern=r"^-?[0-9]+(\.[0-9]+)?([eE][+-]?[0-9]{1,3})?$(?!\n)")]
 
 
 class Dimension(Value, frozen=True):
-    """One parameter that a search varies: a number between two bounds, or one of several texts."""
+    """One parameter of a search: a number between two bounds, or one of several strings."""
 
     name: NamePart
     low: Number = "0"
     high: Number = "0"
-    #: a factor matters and not a difference, as with a learning rate
+    #: Whether to search on a logarithmic scale, as for a learning rate.
     log: bool = False
     integer: bool = False
-    #: where the search begins; empty is the middle
+    #: The initial value. If empty, the search starts in the middle of the range.
     start: Number | Literal[""] = ""
-    #: texts instead of numbers
+    #: The allowed strings, for a categorical parameter.
     choices: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()

@@ -1,8 +1,8 @@
-"""What machine time costs.
+"""The cost of machine time.
 
-A machine's price an hour is what its provider says, else its setting machine/NAME. Its GPUs carry the whole price, each
-the same part; on a machine without GPUs its CPU slots do. So the jobs of a machine never cost more than the machine,
-and one that uses no GPU beside others that do costs nothing.
+A machine's hourly price comes from its provider or, if it is not rented, from the setting machine/NAME. The price is
+divided equally among the machine's GPUs, or among its CPU slots if it has no GPUs. The jobs on a machine therefore
+never cost more than the machine itself, and a CPU-only job on a GPU machine costs nothing.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.models import Cost
 from statemachine.state import State
 
-#: a sum stays an integer of the wire format, whatever prices people set
+#: Upper bound that keeps a sum within the wire format's integer range, whatever prices are configured.
 MOST = 2**62
 
 
 def price_of(state: State, peer: str) -> int | None:
-    """What an hour of a machine costs, in cents; None when nobody has said it."""
+    """Return a machine's hourly price in cents, or None if the price is unknown."""
     rental, machine = state.rentals.machines.get(peer), state.machines().get(peer)
     if rental is not None:
         return rental.cents
@@ -29,9 +29,9 @@ def price_of(state: State, peer: str) -> int | None:
 
 
 def of_job(state: State, job: Job, since_ms: int = 0) -> Cost:
-    """The machine time of a job since a moment, until now while it runs, and its cost.
+    """Return the machine time and cost of a job from `since_ms` until the job finished, or until now if it is running.
 
-    A lost job counts nothing, as in `usage`.
+    As in `usage`, lost jobs are not counted.
     """
     if job.actual is Actual.LOST:
         return Cost()
@@ -48,8 +48,8 @@ def of_job(state: State, job: Job, since_ms: int = 0) -> Cost:
 
 def total(costs: Iterable[Cost]) -> Cost:
     machine_ms = cent_ms = unpriced_ms = 0
-    for one in costs:
-        machine_ms += one.machine_ms
-        cent_ms += one.cent_ms
-        unpriced_ms += one.unpriced_ms
+    for cost in costs:
+        machine_ms += cost.machine_ms
+        cent_ms += cost.cent_ms
+        unpriced_ms += cost.unpriced_ms
     return Cost(min(machine_ms, MOST), min(cent_ms, MOST), min(unpriced_ms, MOST))

@@ -1,8 +1,8 @@
-"""What each config has spent on learning: machine time that counts the speed of the machine, and money.
+"""The resources that each config has spent on its training pipeline: speed-weighted machine time, and money.
 
-Ways of learning are compared at equal spending. An hour of the fastest kind of machine that plays the game counts
-whole, one of a machine that plays half as fast counts half. Ratings, tournaments and what people test count nothing:
-they teach a config nothing.
+Experiments are compared at equal spending. An hour on the fastest device type for the game counts as one hour, and an
+hour on a device with half that speed counts as half an hour. Rating games, tournaments and manual tests are not
+counted, because they do not improve the config's models.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
 LEVEL = 3
-#: of an hour on the fastest machine
+#: The relative speed of the fastest device, in thousandths.
 WHOLE = 1_000
 
 
 def teaches(state: State, job: Job) -> bool:
-    """Whether a job is one of the loop of its config: it makes games or models, or decides about one."""
+    """Return whether a job is part of its config's pipeline: it produces games or models, or plays a gating match."""
     return job.work_type != "evaluation" or state.work[job.work].spec.gauntlet in state.gauntlets
 
 
 def of_job(state: State, job: Job) -> Spent:
-    """What a job has spent until now, or until its end."""
+    """Return a job's spending until it finished, or until now if it is running."""
     if not teaches(state, job):
         return Spent()
     cost = costs.of_job(state, job)
@@ -37,36 +37,36 @@ def of_job(state: State, job: Job) -> Spent:
 
 
 def until_now(state: State, configs: Collection[str]) -> dict[str, Spent]:
-    """What each of some configs has spent, with the jobs that run."""
+    """Return the current spending of each config, including its running jobs."""
     rows = ((key, state.totals.get(key)) for key in configs)
-    found = {key: (row.spent if row is not None else None) or Spent() for key, row in rows}
+    spending = {key: (row.spent if row is not None else None) or Spent() for key, row in rows}
     for names in state.index.live_jobs.values():
         for name in names:
             job = state.jobs[name]
-            if job.config in found:
-                found[job.config] = added(found[job.config], of_job(state, job))
-    return found
+            if job.config in spending:
+                spending[job.config] = added(spending[job.config], of_job(state, job))
+    return spending
 
 
-def added(spent: Spent, more: Spent) -> Spent:
-    return Spent(spent.machine_ms + more.machine_ms, spent.cent_ms + more.cent_ms)
+def added(spent: Spent, increment: Spent) -> Spent:
+    return Spent(spent.machine_ms + increment.machine_ms, spent.cent_ms + increment.cent_ms)
 
 
 def speed_of(state: State, game: str, device: str) -> int:
-    """How fast a machine plays a game beside the fastest, in thousandths; one that nobody has measured is as fast."""
-    known: dict[str, int] = {}
+    """Return a device's speed for a game in thousandths of the top speed. Unmeasured devices count as fastest."""
+    speed_by_device: dict[str, int] = {}
     for row in state.index.speeds.get(game, {}).values():
         if row.work_type == "selfplay":
-            known[row.device] = max(known.get(row.device, 0), speeds.median(row) * row.sharers)
-    fastest = max(known.values(), default=0)
-    return WHOLE * known.get(device, fastest) // fastest if fastest else WHOLE
+            speed_by_device[row.device] = max(speed_by_device.get(row.device, 0), speeds.median(row) * row.sharers)
+    fastest = max(speed_by_device.values(), default=0)
+    return WHOLE * speed_by_device.get(device, fastest) // fastest if fastest else WHOLE
 
 
 def count(txn: Txn, job: Job) -> None:
-    """Add a job that ends now to what its config has spent."""
+    """Add a job that has just finished to its config's spending."""
     level = txn.cluster.feature_level
     # Spending is only ever compared between configs, so from level 4 on a job without a config is not counted.
     if level < LEVEL or (level >= 4 and not job.config):
         return
-    row, more = totals_of(txn, job.config), of_job(txn.state, job)
-    txn.totals.put(job.config, replace(row, spent=added(row.spent or Spent(), more)))
+    totals, job_spending = totals_of(txn, job.config), of_job(txn.state, job)
+    txn.totals.put(job.config, replace(totals, spent=added(totals.spent or Spent(), job_spending)))

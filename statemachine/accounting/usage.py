@@ -1,7 +1,8 @@
-"""The machine time that each work type and config has used: what shares are measured in.
+"""The machine time used by each work type and config, on which fair-share scheduling is based.
 
-A job counts for the time from its grant to its end, whether it succeeded or not: once for each of its GPUs, divided by
-the jobs that shared them, and once without a GPU. A lost job counts nothing, since its machine was gone.
+A job is charged from its assignment until it finishes, whether or not it succeeds. The duration is multiplied by the
+number of GPUs (1 for a CPU-only job) and divided by the number of jobs that share them. A lost job is not charged,
+because its machine was unavailable.
 """
 
 from __future__ import annotations
@@ -14,33 +15,33 @@ from statemachine.schema.figures import Totals, Usage, usage_key
 from statemachine.schema.jobs import Job
 from statemachine.state import State, Txn
 
-#: what a job has used counts half after this time
+#: Half-life of recent usage.
 HALF_LIFE_MS = 3_600_000
 
 
 def cost_ms(job: Job, now_ms: int) -> int:
-    """The machine time of a job until now."""
+    """Return the machine time that a job has used up to `now_ms`."""
     return (now_ms - job.granted_at_ms) * max(len(job.gpus), 1) // (job.sharers or 1)
 
 
 def recent_ms(row: Usage, now_ms: int) -> int:
-    """What is left of the time that ended jobs have used, which fades."""
-    halvings, rest = divmod(now_ms - row.at_ms, HALF_LIFE_MS)
-    left = row.recent_ms >> min(halvings, 62)
-    return left - left * rest // (2 * HALF_LIFE_MS)
+    """Return the recent usage of finished jobs, decayed to `now_ms`."""
+    halvings, remainder_ms = divmod(now_ms - row.at_ms, HALF_LIFE_MS)
+    decayed_ms = row.recent_ms >> min(halvings, 62)
+    return decayed_ms - decayed_ms * remainder_ms // (2 * HALF_LIFE_MS)
 
 
 def mostly_trains(state: State, configs: Iterable[str]) -> bool:
-    """Whether the trainings of some configs have used more machine time than their selfplay."""
-    used = Counter[str]()
+    """Return whether these configs have used more machine time for training than for self-play."""
+    ms_by_work_type = Counter[str]()
     for config in configs:
         for row in state.index.usage.get(config, {}).values():
-            used[row.work_type] += row.total_ms
-    return used["training"] > used["selfplay"]
+            ms_by_work_type[row.work_type] += row.total_ms
+    return ms_by_work_type["training"] > ms_by_work_type["selfplay"]
 
 
 def count(txn: Txn, job: Job, games: int = 0) -> None:
-    """Add a job that ends now."""
+    """Add a job that has just finished to the usage of its work type and config."""
     if txn.cluster.feature_level < LEVEL:
         return
     now = txn.now_ms

@@ -1,14 +1,14 @@
-"""What an operator should look at, as functions of the rows.
+"""Alerts for operators, computed from the cluster state.
 
-current          the list of them; a new one is added there
-learning         configs that do not learn
-failing          items and tests that fail again and again
-deviations       nodes whose results do not fit those of others
-copies           last copies on leaving nodes, and under-replicated models
-rented_machines  machines that nobody knows, do not end, or get no node
+    current          the list of all active alerts; register new alerts there
+    learning         configs whose models do not improve
+    failing          configs whose self-play fails repeatedly
+    deviations       nodes whose match results differ from those of other nodes
+    copies           last copies on leaving nodes, and under-replicated models
+    rented_machines  rented machines that are unknown, do not terminate, or never join the cluster
 
-Those about work that waits are in `ringrift_cluster/monitoring/late_work.py`, warnings of what the figures of the last
-days lead to in `ringrift_cluster/monitoring/trends.py`, and all together in `ringrift_cluster/monitoring/alarms.py`.
+Alerts about delayed work are in `ringrift_cluster/monitoring/late_work.py`, and forecasts from the metrics of recent
+days are in `ringrift_cluster/monitoring/trends.py`. `ringrift_cluster/monitoring/alarms.py` combines all alerts.
 """
 
 from typing import TYPE_CHECKING

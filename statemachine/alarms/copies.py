@@ -36,19 +36,19 @@ def _last_copies(state: State) -> Iterator[Alarm]:
     _, node, waited_ms, copies = max(stuck, key=lambda entry: entry[:2])
     cents = sum(entry[0] for entry in stuck)
     subject = f"{len(stuck)} nodes hold" if len(stuck) > 1 else "1 node holds"
-    cost = f", at a cost of {cents} cents an hour" if cents else ""
+    cost = f", at a cost of {cents} cents per hour" if cents else ""
     headline = f"{subject} files that could not be copied elsewhere{cost}"
     cause = copies.obstacle or f"copying has not finished after {waited_ms // 60_000} min"
     details = (
-        f": {node} has the last copy of {last_copies.describe(copies)}, and {cause}; free space or add a node (see "
-        f"`ringrift-node artifacts status`), or give up the files: stop {node} and run "
+        f": {node} has the last copy of {last_copies.describe(copies)}, and {cause}; free up disk space or add a node "
+        f"(see `ringrift-node artifacts status`), or discard the files: stop {node} and run "
         f"`ringrift-node retire {node} --force`"
     )
     yield Alarm.of("last_copies", len(stuck), headline, details, waited_ms=waited_ms)
 
 
 def _leaving_since_ms(state: State, peer: Peer) -> int | None:
-    """Return when a node was drained, or when a dead rented machine was last heard; None for any other node."""
+    """Return the time of a node's drain or of a dead rented machine's last heartbeat, or None for other nodes."""
     if peer.draining:
         return peer.drained_at_ms or 0
     machine = state.machines().get(peer.peer) if peer.status is PeerStatus.DEAD else None
@@ -65,19 +65,24 @@ def _under_replicated_models(state: State) -> Iterator[Alarm]:
     settled_ms = state.now_ms - COPY_MS
     stores = state.index.store_nodes.keys() | {holder for holder in state.index.held if holder.startswith(STORE)}
     possible = len(state.index.store_nodes) + sum(peer.joined_at_ms <= settled_ms for peer in storage)
-    wanted = min(replication.wanted_copies(state, "model"), possible)
+    required_copies = min(replication.wanted_copies(state, "model"), possible)
     reachable = stores | {peer.peer for peer in storage if peer.status in REACHABLE}
-    candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, wanted)))
-    short = [row for row in candidates if row.holders and row.created_at_ms <= settled_ms]
-    if short:
-        row = next((row for row in short if state.index.champions.get(row.config) == row.digest), short[0])
-        digest, count = row.digest, sum(holder in reachable and holder not in row.doubted for holder in row.holders)
+    candidates = (state.artifacts[digest] for digest in sorted(_models_below(state, reachable, required_copies)))
+    under_replicated = [model for model in candidates if model.holders and model.created_at_ms <= settled_ms]
+    if under_replicated:
+        model = next(
+            (model for model in under_replicated if state.index.champions.get(model.config) == model.digest),
+            under_replicated[0],
+        )
+        digest = model.digest
+        count = sum(holder in reachable and holder not in model.doubted for holder in model.holders)
+        subject = "model is" if len(under_replicated) == 1 else "models are"
         headline = (
-            f"{len(short)} {'model is' if len(short) == 1 else 'models are'} under-replicated, first {digest[:12]} of "
-            f"{row.config} with {count} of {wanted} copies on storage nodes (holders: {', '.join(row.holders)})"
+            f"{len(under_replicated)} {subject} under-replicated; {digest[:12]} of {model.config} has {count} of "
+            f"{required_copies} copies on storage nodes (holders: {', '.join(model.holders)})"
         )
         advice = "; start or retire dead storage nodes, or free space on full ones: `ringrift-node artifacts status`"
-        yield Alarm.of("under_replicated_models", len(short), headline, advice)
+        yield Alarm.of("under_replicated_models", len(under_replicated), headline, advice)
 
 
 def _models_below(state: State, holders: set[str], wanted: int) -> set[str]:

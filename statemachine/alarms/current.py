@@ -1,4 +1,4 @@
-"""Alarms: what an operator should look at, each with a sentence that says what to do."""
+"""Collects the active alerts. Each alert has a message that tells the operator what to do."""
 
 from __future__ import annotations
 
@@ -16,116 +16,122 @@ from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 from statemachine.work.availability import REACHABLE, unserved
 
-#: work types and nodes that an alarm explains; the others are only counted
+#: Maximum number of work types or nodes that an alert describes in detail. The rest are only counted.
 MAX_EXPLAINED = 3
-#: candidates of a config that are looked at for one without a verdict
+#: Maximum number of candidate models per config that are checked for a missing gating decision.
 MAX_ITEMS = 16
-#: models of a config that are looked at for its last champions
+#: Maximum number of models per config that are searched for the most recent promotion.
 MAX_MODELS = 100
 
 
 def alarms(state: State) -> tuple[Alarm, ...]:
-    """What an operator should look at, besides work that waits too long. O(types and configs)."""
-    found: list[Alarm] = []
+    """Return the active alerts, except those about delayed work. Runs in O(work types + configs)."""
+    alerts: list[Alarm] = []
     failed = state.index.work_by_status[WorkStatus.FAILED]
     if failed:
-        why = "; `ringrift-node work list --status failed` says why"
-        found.append(Alarm.of("dead_letters", failed, f"{failed} items failed for good", why))
-    missed = [
+        advice = "; run `ringrift-node work list --status failed` to see the errors"
+        text = f"{failed} work {'item' if failed == 1 else 'items'} failed permanently"
+        alerts.append(Alarm.of("dead_letters", failed, text, advice))
+    unavailable_champions = [
         (config, digest)
         for config, digest in state.index.champions.items()
         if unserved(state, digest) or (digest not in state.artifacts and state.config(config) is not None)
     ]
-    if missed:
-        found.append(_unserved_champions(state, *min(missed), len(missed)))
-    found += copies.alarms(state)
-    found += _not_ready(state)
-    found += orphans.alarms(state)
-    found += _failed_tests(state)
-    found += _rolled_back(state)
-    found += failing.alarms(state)
-    found += learning.alarms(state)
-    found += deviations.alarms(state)
-    found += rented_machines.alarms(state)
-    untold = list(_stages_without_template(state))
-    if untold:
-        config, template = untold[0]
+    if unavailable_champions:
+        alerts.append(_unserved_champions(state, *min(unavailable_champions), len(unavailable_champions)))
+    alerts += copies.alarms(state)
+    alerts += _not_ready(state)
+    alerts += orphans.alarms(state)
+    alerts += _failed_tests(state)
+    alerts += _rolled_back(state)
+    alerts += failing.alarms(state)
+    alerts += learning.alarms(state)
+    alerts += deviations.alarms(state)
+    alerts += rented_machines.alarms(state)
+    missing_templates = list(_stages_without_template(state))
+    if missing_templates:
+        config, template = missing_templates[0]
+        subject = "stage has" if len(missing_templates) == 1 else "stages have"
         text = (
-            f"{len(untold)} stages of configs have no template, first {config}: no setting template/{template} exists, "
-            "so none of that work is made"
+            f"{len(missing_templates)} pipeline {subject} no job template; {config} needs the missing setting "
+            f"template/{template}, so no work is queued for that stage"
         )
         advice = f"; add it with `ringrift-node settings set template/{template} VALUE`"
-        found.append(Alarm.of("no_template", len(untold), text, advice))
-    return tuple(found)
+        alerts.append(Alarm.of("no_template", len(missing_templates), text, advice))
+    return tuple(alerts)
 
 
 def _not_ready(state: State) -> Iterator[Alarm]:
-    """Reachable nodes that take no work, for example because of a low disk or a preemption notice."""
+    """Report reachable nodes that do not accept jobs, for example because of low disk space or a preemption notice."""
     peers = [state.peers[name] for name in sorted(state.index.not_ready)]
-    there = [peer for peer in peers if peer.status in REACHABLE and not peer.facts.not_ready.startswith(OWNED)]
-    if there:
-        first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in there[:MAX_EXPLAINED])
-        if len(there) > MAX_EXPLAINED:
-            others.append(f"and {len(there) - MAX_EXPLAINED} more")
-        verb = "node takes" if len(there) == 1 else "nodes take"
-        text = f"{len(there)} {verb} no work: {first}"
-        yield Alarm.of("not_ready", len(there), text, "".join(f"; {other}" for other in others))
+    unready = [peer for peer in peers if peer.status in REACHABLE and not peer.facts.not_ready.startswith(OWNED)]
+    if unready:
+        first, *others = (f"{peer.peer}: {peer.facts.not_ready}" for peer in unready[:MAX_EXPLAINED])
+        if len(unready) > MAX_EXPLAINED:
+            others.append(f"and {len(unready) - MAX_EXPLAINED} more")
+        subject = "node is" if len(unready) == 1 else "nodes are"
+        text = f"{len(unready)} {subject} not accepting jobs: {first}"
+        yield Alarm.of("not_ready", len(unready), text, "".join(f"; {other}" for other in others))
 
 
 def _failed_tests(state: State) -> Iterator[Alarm]:
-    """Candidates whose tests failed, of configs in which no later model came to a verdict."""
-    found = [(one, key) for key in state.configs() for one in untested(state, key, MAX_ITEMS)]
-    if found:
-        (_, digest, reason), key = max(found)
-        again = f", and `ringrift-node gauntlet run {key} --model {digest}` does it now" if champion(state, key) else ""
-        text = f"{len(found)} candidates have no verdict because their tests failed, last {digest[:12]} of {key}"
-        why = f": {reason or 'no reason was given'}"
-        advice = f"; they are tested again when the config or its template changes{again}"
-        yield Alarm.of("failed_tests", len(found), text, why + advice)
+    """Report candidate models whose gating matches failed, unless a later model of the config has been decided."""
+    undecided = [(failure, key) for key in state.configs() for failure in untested(state, key, MAX_ITEMS)]
+    if undecided:
+        (_, digest, reason), key = max(undecided)
+        command = f"`ringrift-node gauntlet run {key} --model {digest}`"
+        retry_hint = f"; to retry now, run {command}" if champion(state, key) else ""
+        subject = "model is" if len(undecided) == 1 else "models are"
+        text = f"{len(undecided)} candidate {subject} undecided because gating failed (latest: {digest[:12]} of {key})"
+        cause = f": {reason or 'no reason was given'}"
+        advice = f"; gating is retried when the config or its template changes{retry_hint}"
+        yield Alarm.of("failed_tests", len(undecided), text, cause + advice)
 
 
 def _stages_without_template(state: State) -> Iterator[tuple[str, str]]:
-    """(config, template) of stages whose template does not exist."""
+    """Yield (config, template) for each pipeline stage whose template does not exist."""
     for key, config in state.configs().items():
         for name, stage in config.stages.items() if config.enabled else ():
-            is_made = name == "initial" and champion(state, key)
-            if not is_made and state.template(stage.template) is None:
+            is_done = name == "initial" and champion(state, key)
+            if not is_done and state.template(stage.template) is None:
                 yield key, stage.template
 
 
 def _unserved_champions(state: State, config: str, digest: str, count: int) -> Alarm:
-    """Champions whose file no node can deliver: their selfplay and gauntlets stand still."""
+    """Build the alert for champions whose file no node can serve, which blocks self-play and gating matches."""
     holders = state.artifacts[digest].holders if digest in state.artifacts else ()
-    where = f"its holders ({', '.join(holders)}) are not there" if holders else "it has no holder"
-    back = _rollback_target(state, config)
-    former = (
-        f"go back to the last champion that can be had: ringrift-node models rollback {config} {back} --reason lost"
+    cause = f"the nodes that store it ({', '.join(holders)}) are unavailable" if holders else "no node stores it"
+    target = _rollback_target(state, config)
+    rollback = (
+        f"roll back to the latest available champion: ringrift-node models rollback {config} {target} --reason lost"
     )
-    text = f"{count} champions are files that no live node can deliver, first {digest[:12]} of {config}: {where}"
-    other = former if back else "promote another model: no former champion can be had either"
-    return Alarm.of("unserved_champion", count, text, f"; bring one back, or {other}")
+    subject = "model is" if count == 1 else "models are"
+    text = f"{count} champion {subject} not available from any live node; {digest[:12]} of {config}: {cause}"
+    alternative = rollback if target else "promote another model, because no former champion is available either"
+    return Alarm.of("unserved_champion", count, text, f"; start a node that has the file, or {alternative}")
 
 
 def _rollback_target(state: State, config: str) -> str:
-    """The last former champion of a config whose file is available, or an empty text."""
+    """Return the config's latest former champion whose file is available, or an empty string."""
     former = champions(state, config)[1:]
     return next((digest for digest in former if digest in state.artifacts and not unserved(state, digest)), "")
 
 
 def _rolled_back(state: State) -> Iterator[Alarm]:
-    """Configs whose last promotion was taken back because the new champion lost to the one before it."""
-    found = []
+    """Report configs whose latest promotion was rolled back because the new champion lost to its predecessor."""
+    rollbacks = []
     for key, digest in state.index.champions.items():
         latest = (state.models[d] for _, d in islice(reversed(state.index.models.get(key, ())), MAX_MODELS))
         row = next((row for row in latest if row.promoted_at_ms), None)
         watch = watch_of(state, row) if row is not None and row.digest != digest else None
-        test = state.gauntlets.get(watch[0]) if watch else None
-        if row is not None and test is not None and test.status is GauntletStatus.REJECTED:
-            found.append((test.finished_at_ms, key, row.generation, test.spec.gauntlet))
-    if found:
-        _, key, generation, name = max(found)
+        gauntlet = state.gauntlets.get(watch[0]) if watch else None
+        if row is not None and gauntlet is not None and gauntlet.status is GauntletStatus.REJECTED:
+            rollbacks.append((gauntlet.finished_at_ms, key, row.generation, gauntlet.spec.gauntlet))
+    if rollbacks:
+        _, key, generation, name = max(rollbacks)
         text = (
-            f"{len(found)} {'config' if len(found) == 1 else 'configs'} went back to the champion before, last {key}: "
-            f"its generation {generation} lost to it ({name} in `ringrift-node gauntlet results`)"
+            f"{len(rollbacks)} {'config was' if len(rollbacks) == 1 else 'configs were'} rolled back to the previous "
+            f"champion (latest: {key}); generation {generation} lost to its predecessor "
+            f"(see {name} in `ringrift-node gauntlet results`)"
         )
-        yield Alarm.of("rolled_back", len(found), text, "; the next promotion ends this")
+        yield Alarm.of("rolled_back", len(rollbacks), text, "; the next promotion clears this alert")

@@ -1,8 +1,9 @@
-"""Nodes whose match results do not fit those of the others, and evaluations that were repeated on another node.
+"""Detects nodes whose match results differ from those of other nodes, and checks repeated evaluations.
 
-The groups of games that two players had are sorted by their points, once for each node. A chi-square test compares each
-node with all others together. Its bound is divided by the number of comparisons (Bonferroni), or one of many honest
-nodes would always look odd. Nothing here is stored.
+For each pair of players, every node has a histogram of the points scored per group of games. A chi-square test compares
+each node's histogram with that of all other nodes combined. The significance level is divided by the number of
+comparisons (Bonferroni correction), because otherwise some healthy node in a large cluster would always be flagged. The
+results are not stored.
 """
 
 from __future__ import annotations
@@ -16,23 +17,23 @@ from statemachine.query_results import Alarm, Deviation, Repeated
 from statemachine.state import State
 from statemachine.tallies import bins_of, sum_histograms
 
-#: pairs of players that are compared, the latest ones
+#: Number of most recent player pairs that are compared.
 LATEST_PAIRS = 64
-#: nodes that are compared anew for one look at the alarms; each takes a fiftieth of a millisecond
+#: Maximum number of uncached node comparisons per alert check. Each takes about 20 microseconds.
 MAX_COMPARED = 500
-#: repeated evaluations that are compared, the latest ones
+#: Number of most recent repeated evaluations that are compared.
 LATEST_AUDITS = 256
-#: a class of results must be expected so often in both samples, else it is joined with the next one
+#: Minimum expected count of a histogram bin in both samples. A smaller bin is merged with the next bin.
 MIN_EXPECTED = 5
-#: chance that any honest node is found odd (shown), or deviating (an alarm)
+#: Accepted probability of flagging any healthy node as `odd` (only displayed) or `deviating` (raises an alert).
 ODD, DEVIATING = 0.05, 0.001
 
-#: the config, both players and the number of classes; each node with how often the first player took how much
+#: The key (config, both players, number of bins), and each node's histogram of the first player's points.
 Pair = tuple[tuple[str, str, str, int], tuple[tuple[str, tuple[int, ...]], ...]]
 
 
 def chi_square_tail(statistic: float, freedom: int) -> float:
-    """The chance of a chi-square value at least this large."""
+    """Return the probability of a chi-square value of at least `statistic`."""
     half = statistic / 2
     if freedom % 2:
         tail, term, step = math.erfc(math.sqrt(half)), math.exp(-half) * math.sqrt(half) / math.gamma(1.5), 0.5
@@ -46,84 +47,84 @@ def chi_square_tail(statistic: float, freedom: int) -> float:
 
 
 def difference(a: Sequence[int], b: Sequence[int]) -> float | None:
-    """The chance that two samples of one distribution differ so much; None when there are too few results."""
+    """Return the p-value for two histograms having the same distribution, or None if there are too few results."""
     sizes, total = (sum(a), sum(b)), sum(a) + sum(b)
     if not all(sizes):
         return None
-    classes: list[list[int]] = [[0, 0]]
-    for seen in zip(a, b, strict=True):
-        if sum(classes[-1]) * min(sizes) >= MIN_EXPECTED * total:
-            classes.append([0, 0])
-        classes[-1] = [x + y for x, y in zip(classes[-1], seen, strict=True)]
-    if len(classes) > 1 and sum(classes[-1]) * min(sizes) < MIN_EXPECTED * total:
-        last = classes.pop()
-        classes[-1] = [x + y for x, y in zip(classes[-1], last, strict=True)]
-    if len(classes) < 2:
+    merged_bins: list[list[int]] = [[0, 0]]
+    for bin_counts in zip(a, b, strict=True):
+        if sum(merged_bins[-1]) * min(sizes) >= MIN_EXPECTED * total:
+            merged_bins.append([0, 0])
+        merged_bins[-1] = [x + y for x, y in zip(merged_bins[-1], bin_counts, strict=True)]
+    if len(merged_bins) > 1 and sum(merged_bins[-1]) * min(sizes) < MIN_EXPECTED * total:
+        last = merged_bins.pop()
+        merged_bins[-1] = [x + y for x, y in zip(merged_bins[-1], last, strict=True)]
+    if len(merged_bins) < 2:
         return None
     statistic = 0.0
-    for one in classes:
-        for seen_here, size in zip(one, sizes, strict=True):
-            expected = sum(one) * size / total
-            statistic += (seen_here - expected) ** 2 / expected
-    return chi_square_tail(statistic, len(classes) - 1)
+    for merged_bin in merged_bins:
+        for observed, size in zip(merged_bin, sizes, strict=True):
+            expected = sum(merged_bin) * size / total
+            statistic += (observed - expected) ** 2 / expected
+    return chi_square_tail(statistic, len(merged_bins) - 1)
 
 
 def score(bins: Sequence[int]) -> float:
-    """The share of the points that the first player took."""
-    return sum(place * count for place, count in enumerate(bins)) / (sum(bins) * (len(bins) - 1))
+    """Return the fraction of the points that the first player scored."""
+    return sum(points * count for points, count in enumerate(bins)) / (sum(bins) * (len(bins) - 1))
 
 
 @lru_cache(maxsize=4 * LATEST_PAIRS)
 def compare(nodes: tuple[tuple[str, tuple[int, ...]], ...]) -> tuple[tuple[str, float, float, float], ...]:
-    """For each node that has enough results: its score, that of the others, and the chance of such a difference."""
-    whole: tuple[int, ...] = ()
+    """Return (node, its score, the other nodes' score, p-value) for each node that has enough results."""
+    all_bins: tuple[int, ...] = ()
     for _, bins in nodes:
-        whole = sum_histograms(whole, bins, 1)
-    found = []
+        all_bins = sum_histograms(all_bins, bins, 1)
+    comparisons = []
     for node, bins in nodes:
-        others = sum_histograms(whole, bins, -1)
-        chance = difference(bins, others)
-        if chance is not None:
-            found.append((node, score(bins), score(others), chance))
-    return tuple(found)
+        other_bins = sum_histograms(all_bins, bins, -1)
+        p_value = difference(bins, other_bins)
+        if p_value is not None:
+            comparisons.append((node, score(bins), score(other_bins), p_value))
+    return tuple(comparisons)
 
 
 def latest_pairs(state: State) -> list[Pair]:
-    """The pairs of players that met last, with their results on each node. They can be compared on any thread."""
+    """Return the most recent player pairs with their results per node. The result is safe to use on any thread."""
     latest = islice(reversed(state.index.results_by_node.items()), LATEST_PAIRS)
     return [(pair, nodes) for pair, nodes in latest if len(nodes) > 1]
 
 
 def deviations(pairs: Iterable[Pair], below: float = math.inf, most: float = math.inf) -> list[Deviation]:
-    """Each comparison of a node with the others, the least likely first.
+    """Return the comparison of each node with the other nodes, most significant first.
 
-    `below` leaves out pairs of players of which no node is less likely than that. After `most` nodes that were compared
-    anew the other pairs are left out; those are remembered, so the next look goes on there.
+    A player pair is omitted unless some node's corrected p-value is less than `below`. The remaining pairs are skipped
+    after `most` uncached node comparisons. Comparisons are cached, so the next call continues with the skipped pairs.
     """
     compared = []
     for pair, nodes in pairs:
         if most <= 0:
             break
-        before = compare.cache_info().misses
+        misses_before = compare.cache_info().misses
         compared.append((pair, nodes, compare(nodes)))
-        most -= len(nodes) * (compare.cache_info().misses - before)
-    tests = sum(len(found) for _, _, found in compared)
+        most -= len(nodes) * (compare.cache_info().misses - misses_before)
+    test_count = sum(len(comparisons) for _, _, comparisons in compared)
     rows = []
-    for (config, a, b, _), nodes, found in compared:
-        least = min((one[3] for one in found), default=math.inf)
-        if least * tests >= below:
+    for (config, a, b, _), nodes, comparisons in compared:
+        min_p_value = min((comparison[3] for comparison in comparisons), default=math.inf)
+        if min_p_value * test_count >= below:
             continue
         groups = dict(nodes)
-        for node, own, others, chance in found:
-            # The one that differs most may make the others look odd.
-            corrected = chance * tests if chance == least else math.inf
+        for node, node_score, others_score, p_value in comparisons:
+            # Flag only the most significant node, because an outlier also makes the other nodes appear to deviate.
+            corrected = p_value * test_count if p_value == min_p_value else math.inf
             verdict = "deviating" if corrected < DEVIATING else "odd" if corrected < ODD else "fits"
-            rows.append(Deviation(node, config, a, b, sum(groups[node]), own, others, chance, verdict))
+            rows.append(Deviation(node, config, a, b, sum(groups[node]), node_score, others_score, p_value, verdict))
     return sorted(rows, key=lambda row: (row.verdict == "fits", row.chance, row.node_id))
 
 
 def audits(state: State) -> Iterator[Repeated]:
-    """Evaluations that another node repeated, latest first, unless they are void by now."""
+    """Yield the evaluations that another node repeated, newest first, except those that have been voided."""
     for name, repeat in islice(reversed(state.index.audits.items()), LATEST_AUDITS):
         first, second = state.matches.get(name), state.matches[repeat]
         if first is None or first.voided:
@@ -131,28 +132,32 @@ def audits(state: State) -> Iterator[Repeated]:
         if first.result == second.result:
             verdict = "equal"
         else:
-            chance = difference(bins_of(first.result), bins_of(second.result))
-            verdict = "different" if chance is not None and chance < DEVIATING else "similar"
+            p_value = difference(bins_of(first.result), bins_of(second.result))
+            verdict = "different" if p_value is not None and p_value < DEVIATING else "similar"
         yield Repeated(name, first.peer, second.peer, first.config, verdict)
 
 
 def alarms(state: State) -> Iterator[Alarm]:
-    """Nodes whose results should not be believed before somebody has looked."""
-    found = [row for row in deviations(latest_pairs(state), DEVIATING, MAX_COMPARED) if row.verdict == "deviating"]
-    nodes = list(dict.fromkeys(row.node_id for row in found))
-    if found:
-        row = found[0]
+    """Report nodes whose match results should not be trusted until an operator has checked them."""
+    outliers = [row for row in deviations(latest_pairs(state), DEVIATING, MAX_COMPARED) if row.verdict == "deviating"]
+    nodes = list(dict.fromkeys(row.node_id for row in outliers))
+    if outliers:
+        row = outliers[0]
         text = (
-            f"results of {', '.join(nodes[:3])} do not fit those of the other nodes: {row.a[:20]} against {row.b[:20]} "
-            f"in {row.config} takes {row.score:.0%} of the points on {row.node_id}, {row.others_score:.0%} elsewhere"
+            f"match results on {', '.join(nodes[:3])} differ significantly from those on other nodes: in {row.config}, "
+            f"{row.a[:20]} scores {row.score:.0%} against {row.b[:20]} on {row.node_id} "
+            f"but {row.others_score:.0%} elsewhere"
         )
-        advice = f"; `ringrift-node matches void --node {row.node_id} --reason TEXT` takes its matches out"
+        advice = (
+            f"; to discard that node's matches, run `ringrift-node matches void --node {row.node_id} --reason TEXT`"
+        )
         yield Alarm.of("deviating_nodes", len(nodes), text, advice)
-    differing = [one for one in audits(state) if one.verdict == "different"]
+    differing = [audit for audit in audits(state) if audit.verdict == "different"]
     if differing:
-        one = differing[0]
+        audit = differing[0]
         text = (
-            f"{len(differing)} evaluations came out otherwise when another node repeated them, last match {one.match} "
-            f"of {one.node_id}, repeated on {one.repeated_by}"
+            f"{len(differing)} {'evaluation' if len(differing) == 1 else 'evaluations'} gave a different result when "
+            f"repeated on another node (latest: match {audit.match} on {audit.node_id}, "
+            f"repeated on {audit.repeated_by})"
         )
         yield Alarm.of("differing_audits", len(differing), text, "; see `ringrift-node matches nodes`")

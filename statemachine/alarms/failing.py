@@ -1,6 +1,6 @@
-"""Configs whose selfplay always fails, and when another item of theirs is made.
+"""Detects configs whose self-play fails repeatedly, and determines when to queue the next item.
 
-Each failure costs the start of a program on some machine, so the loop tries again after a pause that doubles.
+Every failure wastes a process start on some machine, so the pipeline retries with exponential backoff.
 """
 
 from __future__ import annotations
@@ -14,32 +14,34 @@ from statemachine.query_results import Alarm
 from statemachine.schema.work import Work
 from statemachine.state import State
 
-#: items of the loop in a row that failed for good; fewer may be bad luck
+#: Number of consecutive permanently failed items that triggers the backoff. Fewer failures may be coincidence.
 IN_A_ROW = 3
 PAUSE_MS, LONGEST_PAUSE_MS = 600_000, 4_800_000
-#: of an error
+#: Maximum length of a quoted error message.
 MAX_REASON = 300
-#: the latest failures that are looked at
+#: Number of most recent failures that are examined.
 SCANNED = 1_000
 
 
 class Failing(Struct, frozen=True):
-    """The failures of a config's selfplay since it last brought games or was changed."""
+    """The self-play failures of a config since it last produced games or its settings changed."""
 
     count: int
     retry_at_ms: int
-    #: of the last one
+    #: The ID and the error of the item that failed last.
     work: str
     reason: str
 
     def outlook(self, now_ms: int) -> str:
-        """Why nothing is queued, and when it is."""
-        wait = max((self.retry_at_ms - now_ms + 59_999) // 60_000, 0)
-        when = f"is made in {wait} min, or when the settings change" if wait else "is the only one for now"
-        return f"its last {self.count} items failed, so the next one {when}"
+        """Explain why no self-play is queued and when the next item will be."""
+        wait_min = max((self.retry_at_ms - now_ms + 59_999) // 60_000, 0)
+        next_step = (
+            f"will be queued in {wait_min} min or when the settings change" if wait_min else "is the only one for now"
+        )
+        return f"the last {self.count} self-play items failed, so the next item {next_step}"
 
     def sentence(self, now_ms: int) -> str:
-        """The same with the end of the last one, which may quote its program."""
+        """Return `outlook` followed by the last item's error, which may quote the job's output."""
         return f"{self.outlook(now_ms)}{self.last}"
 
     @property
@@ -48,29 +50,31 @@ class Failing(Struct, frozen=True):
 
 
 def failing_selfplay(state: State, config: str) -> Failing | None:
-    """Why the loop makes fewer selfplay items of a config, or None."""
-    since = _changed_at_ms(state, config)
+    """Return the failures that throttle a config's self-play, or None if it is not throttled."""
+    since_ms = _changed_at_ms(state, config)
     newest = islice(reversed(state.index.failed.get(("selfplay", config), ())), SCANNED)
-    rows = [state.work[name] for _, name in takewhile(lambda one: one[0] > since, newest)]
-    # The loop made those, and no person.
-    found = [row for row in rows if row.work.startswith(f"selfplay-{config}-")]
-    if len(found) < IN_A_ROW:
+    items = [state.work[name] for _, name in takewhile(lambda entry: entry[0] > since_ms, newest)]
+    # Count only the items that the pipeline queued, not those that users submitted.
+    failed_items = [item for item in items if item.work.startswith(f"selfplay-{config}-")]
+    if len(failed_items) < IN_A_ROW:
         return None
-    return Failing(len(found), again_at_ms(found[::-1]), found[0].work, found[0].reason)
+    return Failing(len(failed_items), again_at_ms(failed_items[::-1]), failed_items[0].work, failed_items[0].reason)
 
 
 def again_at_ms(failed: Sequence[Work]) -> int:
-    """When what has failed is tried again: after as long as it has failed already.
+    """Return the time of the next retry. The delay equals the duration of the failure streak, within fixed bounds.
 
-    So the pause doubles, however many items failed at once.
+    The delay therefore doubles with each retry, regardless of how many items failed concurrently.
     """
     first, last = failed[0].finished_at_ms, failed[-1].finished_at_ms
     return last + min(max(last - first, PAUSE_MS), LONGEST_PAUSE_MS)
 
 
 def _changed_at_ms(state: State, key: str) -> int:
-    """When the config's selfplay last brought games, or its settings changed. A branch has those of its parent, and
-    others once it is started again."""
+    """Return when the config last produced self-play games or its settings last changed.
+
+    A branch inherits the settings of its parent. Restarting a branch also counts as a change.
+    """
     games = next(iter(reversed(state.index.artifacts.get(("games", key), ()))), None)
     config, branch = state.config(key), state.branches.get(key)
     names = (f"config/{state.index.game_of(key)}", f"template/{config.selfplay.stage.template}") if config else ()
@@ -80,13 +84,14 @@ def _changed_at_ms(state: State, key: str) -> int:
 
 
 def alarms(state: State) -> Iterator[Alarm]:
-    """Configs whose selfplay always fails. O(configs). A branch that fails alone is ended."""
+    """Report configs whose self-play keeps failing, in O(configs). Failing branches are stopped, not reported."""
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
-    found = [(key, failing) for key in enabled if (failing := failing_selfplay(state, key))]
-    if found:
-        key, first = found[0]
+    failing_configs = [(key, failing) for key in enabled if (failing := failing_selfplay(state, key))]
+    if failing_configs:
+        key, first = failing_configs[0]
         text = (
-            f"the selfplay of {len(found)} {'config' if len(found) == 1 else 'configs'} always fails, first {key}: "
-            f"{first.outlook(state.now_ms)}"
+            f"self-play keeps failing for {len(failing_configs)} "
+            f"{'config' if len(failing_configs) == 1 else 'configs'}; "
+            f"{key}: {first.outlook(state.now_ms)}"
         )
-        yield Alarm.of("failing_selfplay", len(found), text, first.last, work_type="selfplay")
+        yield Alarm.of("failing_selfplay", len(failing_configs), text, first.last, work_type="selfplay")

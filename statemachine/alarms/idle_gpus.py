@@ -1,4 +1,4 @@
-"""The alert for GPUs that jobs hold and do not use, as their nodes report them."""
+"""The alert for GPUs that are assigned to jobs but that their nodes report as idle."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ def alarms(state: State) -> Iterator[Alarm]:
     if idle:
         (name, uuid), job = min(idle.items())
         subject = "GPU is" if len(idle) == 1 else "GPUs are"
-        headline = f"{len(idle)} assigned {subject} idle, first {uuid} of {name} with job {job}"
+        headline = f"{len(idle)} assigned {subject} idle; {uuid} on {name} is assigned to job {job}"
         advice = (
-            "; its program probably computes on the CPU. Check that the program selects the GPU and that its "
+            "; the job is probably computing on the CPU. Check that its program selects the GPU and that its "
             "libraries were built for this node's CUDA driver, or set gpus=0 in its needs"
         )
         yield Alarm.of("idle_gpus", len(idle), headline, advice)

@@ -1,7 +1,7 @@
-"""What the trainings of a config say: whether its models know more than nothing, and whether they still improve.
+"""Alerts about training quality: whether a config's models beat a constant prediction and are still improving.
 
-Losses are read from the metrics of the items that made the models, in ten-thousandths of a nat. A program that reports
-none of them is judged by the fate of its models alone.
+Losses are read from the metrics of the training items, in units of 0.0001 nat. If the training program reports no
+losses, only the history of its models is used.
 """
 
 from __future__ import annotations
@@ -16,114 +16,116 @@ from statemachine.query_results import Alarm, Reason
 from statemachine.schema.models import Model, ModelStatus
 from statemachine.state import State
 
-#: trainings in a row whose models knew less than a constant guess, before it is an alarm; one may be bad luck
+#: Number of consecutive training runs worse than a constant prediction that raises an alert. One may be chance.
 WORSE_IN_A_ROW = 3
-#: the same of models that know no more than a constant guess
+#: Number of consecutive training runs no better than a constant prediction that raises an alert.
 FLAT_IN_A_ROW = 5
 REJECTED_IN_A_ROW = 8
-#: a loss is flat when it is within one part in so many of a constant guess
+#: A loss is flat unless it beats a constant prediction by more than 1/N, where N is this value.
 FLAT_PART = 200
-#: no new model for so many times the longest wait between the last ones
+#: Training is stalled if no model was produced for this multiple of the longest interval between recent models.
 IDLE_FACTOR = 5
-#: and for so many times `timing.alarm_after_ms` at least
+#: Minimum duration of a training stall, as a multiple of `timing.alarm_after_ms`.
 IDLE_ALARMS = 10
 _NUMBER = re.compile(r"([0-9]{1,9})(?:\.([0-9]{1,18}))?")
 _DEAD = re.compile(r"([0-9]{1,9}) of ([0-9]{1,9})")
 
 
 def last_metrics(state: State, config: str) -> dict[str, str]:
-    """The metrics of the training that made the newest model."""
+    """Return the metrics of the training run that produced the newest model."""
     return next(_trainings(state, config), {})
 
 
 def alarms(state: State) -> Iterator[Alarm]:
-    """Configs whose models know less than a constant guess, and configs that learn nothing. O(configs).
+    """Report configs whose models are worse than a constant prediction or do not improve. Runs in O(configs).
 
-    How well a branch learns is what it was started to find out, so that is no alarm.
+    Branches raise no alert, because they are experiments whose purpose is to measure how well they learn.
     """
     enabled = [key for key, config in state.configs().items() if config.enabled and key not in state.branches]
     worse = [(key, losses) for key in enabled if (losses := _worse_than_guessing(state, key))]
     if worse:
-        key, (loss, guess) = worse[0]
+        key, (loss, constant_loss) = worse[0]
         text = (
             f"{_configs(len(worse), 'has', 'have')} models that predict the results of new games worse than a constant "
-            f"guess, first {key}: loss {loss} against {guess}, for {WORSE_IN_A_ROW} trainings. They learn their games "
-            "by heart: give a training more games (`training.window_games`) or fewer steps, or less `learning_rate`"
+            f"prediction; {key} has been worse for {WORSE_IN_A_ROW} training runs "
+            f"(loss {loss} versus {constant_loss}). The models are overfitting: increase `training.window_games`, "
+            "train for fewer steps, or lower `learning_rate`"
         )
         yield Alarm.of("worse_than_guessing", len(worse), text, work_type="training")
     stuck = [(key, reasons) for key in enabled if (reasons := tuple(_stuck(state, key)))]
     if stuck:
         key, reasons = stuck[0]
-        text = f"{_configs(len(stuck), 'learns', 'learn')} nothing, first {key}: {reasons[0].detail}"
-        others = "".join(f"; {reason.detail}" for reason in reasons[1:])
-        yield Alarm.of("not_learning", len(stuck), text, others, work_type="training", reasons=reasons)
+        text = f"{_configs(len(stuck), 'is', 'are')} not improving; {key}: {reasons[0].detail}"
+        other_reasons = "".join(f"; {reason.detail}" for reason in reasons[1:])
+        yield Alarm.of("not_learning", len(stuck), text, other_reasons, work_type="training", reasons=reasons)
 
 
-def _configs(count: int, one: str, many: str) -> str:
-    return f"1 config {one}" if count == 1 else f"{count} configs {many}"
+def _configs(count: int, singular: str, plural: str) -> str:
+    return f"1 config {singular}" if count == 1 else f"{count} configs {plural}"
 
 
 def _models(state: State, config: str) -> Iterator[Model]:
-    """The models of a config, newest first."""
+    """Yield the models of a config, newest first."""
     return (state.models[digest] for _, digest in reversed(state.index.models.get(config, ())))
 
 
 def _trainings(state: State, config: str) -> Iterator[dict[str, str]]:
-    """The metrics of the trainings that made the models of a config, newest first, while their items are kept."""
-    rows = (state.work.get(model.work) for model in _models(state, config))
-    return (row.metrics for row in rows if row is not None and row.spec.work_type == "training")
+    """Yield the metrics of a config's training runs, newest first, skipping runs whose work item has been deleted."""
+    items = (state.work.get(model.work) for model in _models(state, config))
+    return (item.metrics for item in items if item is not None and item.spec.work_type == "training")
 
 
 @lru_cache(8_192)
 def _number(text: str) -> int | None:
-    """A loss in ten-thousandths."""
-    found = _NUMBER.fullmatch(text)
-    return int(found[1]) * 10_000 + int((found[2] or "").ljust(4, "0")[:4]) if found else None
+    """Parse a loss in units of 0.0001, or return None if the text is not a decimal number."""
+    match = _NUMBER.fullmatch(text)
+    return int(match[1]) * 10_000 + int((match[2] or "").ljust(4, "0")[:4]) if match else None
 
 
 def _beside_guess(metrics: dict[str, str], head: str) -> tuple[int, int] | None:
-    """The loss of a head on games that were held back, and that of a constant guess."""
-    loss, guess = (_number(metrics.get(f"{kind}_{head}_loss", "")) for kind in ("validation", "constant"))
-    return None if loss is None or guess is None else (loss, guess)
+    """Return the validation loss of a network head and the loss of a constant prediction, or None if one is missing."""
+    loss, constant_loss = (_number(metrics.get(f"{kind}_{head}_loss", "")) for kind in ("validation", "constant"))
+    return None if loss is None or constant_loss is None else (loss, constant_loss)
 
 
 def _worse_than_guessing(state: State, config: str) -> tuple[str, str] | None:
-    """The last loss and that of a constant guess, as texts, when the last trainings were all worse."""
-    last = list(islice(_trainings(state, config), WORSE_IN_A_ROW))
-    pairs = [_beside_guess(metrics, "value") for metrics in last]
-    if len(last) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
+    """Return the latest value loss and constant-prediction loss as strings, if all recent training runs were worse."""
+    recent_runs = list(islice(_trainings(state, config), WORSE_IN_A_ROW))
+    pairs = [_beside_guess(metrics, "value") for metrics in recent_runs]
+    if len(recent_runs) < WORSE_IN_A_ROW or not all(pair and pair[0] > pair[1] for pair in pairs):
         return None
-    return last[0]["validation_value_loss"], last[0]["constant_value_loss"]
+    return recent_runs[0]["validation_value_loss"], recent_runs[0]["constant_value_loss"]
 
 
 def _stuck(state: State, config: str) -> Iterator[Reason]:
-    """Why a config seems to learn nothing, each with what to look at."""
-    judged = (model for model in _models(state, config) if model.status is not ModelStatus.CANDIDATE)
-    verdicts = [model.status is ModelStatus.REJECTED for model in islice(judged, REJECTED_IN_A_ROW)]
-    if len(verdicts) == REJECTED_IN_A_ROW and all(verdicts):
+    """Yield the signs that a config is not improving, each with advice on what to check."""
+    decided_models = (model for model in _models(state, config) if model.status is not ModelStatus.CANDIDATE)
+    rejections = [model.status is ModelStatus.REJECTED for model in islice(decided_models, REJECTED_IN_A_ROW)]
+    if len(rejections) == REJECTED_IN_A_ROW and all(rejections):
         text = (
-            f"the last {REJECTED_IN_A_ROW} candidates were rejected; their scores are in "
+            f"the last {REJECTED_IN_A_ROW} candidate models were rejected; to see their scores, run "
             f"`ringrift-node gauntlet results --config {config}`"
         )
         yield Reason("rejected", REJECTED_IN_A_ROW, text)
-    last = list(islice(_trainings(state, config), FLAT_IN_A_ROW))
-    if len(last) == FLAT_IN_A_ROW and all(_is_flat(metrics) for metrics in last):
+    recent_runs = list(islice(_trainings(state, config), FLAT_IN_A_ROW))
+    if len(recent_runs) == FLAT_IN_A_ROW and all(_is_flat(metrics) for metrics in recent_runs):
         text = (
-            f"in the last {FLAT_IN_A_ROW} trainings neither loss on new games came below a constant guess; look at the "
-            "games: are they of this config, and decided by play?"
+            f"in the last {FLAT_IN_A_ROW} training runs, neither the policy nor the value loss on validation games "
+            "beat a constant prediction; check that the games belong to this config and that their outcomes "
+            "depend on the moves played"
         )
         yield Reason("flat", FLAT_IN_A_ROW, text)
-    dead = _DEAD.fullmatch(last[0].get("dead_units", "")) if last else None
-    if dead and 2 * int(dead[1]) > int(dead[2]) > 0:
-        text = f"{dead[0]} units of the score head are dead; lower `learning_rate`"
-        yield Reason("dead_units", int(dead[1]), text)
-    made = [model.created_at_ms for model in islice(_models(state, config), REJECTED_IN_A_ROW)]
-    usual_ms = max((later - earlier for later, earlier in pairwise(made)), default=0)
-    idle_ms = state.now_ms - made[0] if made else 0
-    known = len(made) > 2 and not state.cluster.paused and not target_reached(state, config)
-    if known and idle_ms >= max(IDLE_FACTOR * usual_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
+    dead_units = _DEAD.fullmatch(recent_runs[0].get("dead_units", "")) if recent_runs else None
+    if dead_units and 2 * int(dead_units[1]) > int(dead_units[2]) > 0:
+        text = f"{dead_units[0]} units of the score head are dead; lower `learning_rate`"
+        yield Reason("dead_units", int(dead_units[1]), text)
+    created_times_ms = [model.created_at_ms for model in islice(_models(state, config), REJECTED_IN_A_ROW)]
+    max_interval_ms = max((later - earlier for later, earlier in pairwise(created_times_ms)), default=0)
+    idle_ms = state.now_ms - created_times_ms[0] if created_times_ms else 0
+    expects_models = len(created_times_ms) > 2 and not state.cluster.paused and not target_reached(state, config)
+    if expects_models and idle_ms >= max(IDLE_FACTOR * max_interval_ms, IDLE_ALARMS * state.timing.alarm_after_ms):
         text = (
-            f"no model was trained for {idle_ms // 60_000} min; where its selfplay and trainings are says "
+            f"no model has been trained for {idle_ms // 60_000} min; check its self-play and training items with "
             f"`ringrift-node work list --config {config}`"
         )
         yield Reason("idle", 1, text)

@@ -1,4 +1,4 @@
-"""The alert about orphans: stored files of another cluster that this cluster does not list."""
+"""The alert about orphans: stored files that came from another cluster and are not registered in this one."""
 
 from __future__ import annotations
 

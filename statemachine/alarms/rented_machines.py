@@ -1,4 +1,4 @@
-"""Rented machines that nobody knows, do not end, or get no node."""
+"""Alerts about rented machines that are not in the inventory, do not terminate, or never join the cluster."""
 
 from __future__ import annotations
 
@@ -9,34 +9,39 @@ from statemachine.nodes.rentals import left_alone, unknown
 from statemachine.query_results import Alarm
 from statemachine.state import State
 
-#: a machine that was given back and has no job is gone after this time, or something is wrong
+#: Time after which a terminating machine without jobs should be gone. An alert is raised if it still exists.
 END_MS = 3_600_000
 
 
 def alarms(state: State) -> Iterator[Alarm]:
     machines = state.machines() if state.rentals.machines else {}
     if names := unknown(state.rentals, machines):
-        text = f"{len(names)} rented machines are not in the log and cost money, first {names[0]}: nobody ends them"
-        advice = f"; `ringrift-node fleet give-back {names[0]}` does, if no other cluster uses it"
+        subject = "machine is" if len(names) == 1 else "machines are"
+        text = f"{len(names)} rented {subject} billed but not in the inventory; {names[0]} will not be terminated"
+        advice = f"; if no other cluster uses it, terminate it with `ringrift-node fleet give-back {names[0]}`"
         yield Alarm.of("unknown_machines", len(names), text, advice)
-    late = [
-        (state.now_ms - one.ending_ms, name)
-        for name, one in state.rentals.machines.items()
-        if one.ending_ms and not one.gone and name in machines and not state.index.live_jobs_of(name)
+    overdue = [
+        (state.now_ms - rental.ending_ms, name)
+        for name, rental in state.rentals.machines.items()
+        if rental.ending_ms and not rental.gone and name in machines and not state.index.live_jobs_of(name)
     ]
-    # A machine that is kept for its files has the alert `last_copies`, and must not be ended at the provider.
-    late = [(ms, name) for ms, name in late if ms >= END_MS and not last_copies.on_node(state, name)]
-    if late:
-        ms, name = max(late)
+    # A machine that is kept for its files raises `last_copies` instead, and must not be terminated at the provider.
+    overdue = [
+        (waited_ms, name) for waited_ms, name in overdue if waited_ms >= END_MS and not last_copies.on_node(state, name)
+    ]
+    if overdue:
+        waited_ms, name = max(overdue)
+        subject = "machine still exists" if len(overdue) == 1 else "machines still exist"
         text = (
-            f"{len(late)} machines are still there although they were given back, first {name} for {ms // 60_000} min: "
-            "`ringrift-node fleet scaling` on the leader says why"
+            f"{len(overdue)} {subject} after termination was requested; {name} has been terminating for "
+            f"{waited_ms // 60_000} min: run `ringrift-node fleet scaling` on the leader to see why"
         )
-        yield Alarm.of("machines_not_ended", len(late), text, "; end them at the provider", waited_ms=ms)
-    if kinds := left_alone(state.rentals):
+        advice = "; terminate such machines at the provider"
+        yield Alarm.of("machines_not_ended", len(overdue), text, advice, waited_ms=waited_ms)
+    if machine_types := left_alone(state.rentals):
         text = (
-            f"no node joined from the last machines of {', '.join(kinds)}, so no more are rented: look at what such a "
-            "machine prints when it starts (does it have Python 3.11, does it reach the voters), then run "
-            f"`ringrift-node fleet scaling --retry {kinds[0]}`"
+            f"the last machines of type {', '.join(machine_types)} never joined the cluster, so no more are rented: "
+            "check the startup output of such a machine (it needs Python 3.11 and must be able to reach the voters), "
+            f"then run `ringrift-node fleet scaling --retry {machine_types[0]}`"
         )
-        yield Alarm.of("machines_without_node", len(kinds), text)
+        yield Alarm.of("machines_without_node", len(machine_types), text)

@@ -1,6 +1,7 @@
 """Last copies: files that would be lost with a node, because no holder that remains in the cluster has them.
 
-`drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. No transition does.
+`drain`, `retire`, the autoscaler, the replication plan and the alerts all use these definitions. State machine
+transitions do not use them.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from statemachine.schema.artifacts import STORE, Artifact
 from statemachine.schema.peers import PREEMPTED, SSH, Peer, PeerStatus
 from statemachine.state import State
 
-#: time that a node gets to copy its files before an alert is raised, or games are given up to keep the budget
+#: Time allowed for a node to copy its files before an alert is raised or games are discarded to stay within budget.
 COPY_MS = 600_000
-#: files that a summary lists
+#: Maximum number of files listed in a summary.
 MAX_LISTED = 20
 
 
@@ -34,21 +35,21 @@ class LastCopies(Struct, frozen=True):
 
     count: int = 0
     size_bytes: int = 0
-    #: number of files by kind
+    #: Number of files by kind.
     kinds: dict[str, int] = {}
-    #: the most valuable ones: models first, games last
+    #: The most valuable files, with models first and games last.
     files: tuple[LastCopy, ...] = ()
-    #: why they cannot be copied; empty if copying is possible
+    #: Why the files cannot be copied, or empty if copying is possible.
     obstacle: str = ""
 
 
 def leaving_nodes(state: State) -> set[str]:
-    """Return the nodes that are draining, were given back to their provider, or have a preemption notice."""
-    ending = {name for name, machine in state.machines().items() if machine.rented and machine.rented.ending}
+    """Return the nodes that are draining, are being terminated, or have a preemption notice."""
+    terminating = {name for name, machine in state.machines().items() if machine.rented and machine.rented.ending}
     return {
         name
         for name, peer in state.peers.items()
-        if peer.draining or name in ending or peer.facts.not_ready.startswith(PREEMPTED)
+        if peer.draining or name in terminating or peer.facts.not_ready.startswith(PREEMPTED)
     }
 
 
@@ -60,12 +61,12 @@ def remaining_nodes(state: State) -> list[Peer]:
 
 
 def remaining_holders(state: State) -> set[str]:
-    """Return the nodes and object stores whose copies protect a file."""
+    """Return the nodes and object stores that will stay in the cluster, so that their copies count as safe."""
     return {peer.peer for peer in remaining_nodes(state)} | {h for h in state.index.held if h.startswith(STORE)}
 
 
 def is_protected(row: Artifact, remaining: set[str]) -> bool:
-    """Check whether one of the `remaining` holders has a copy that is not in doubt."""
+    """Check whether one of the `remaining` holders has a copy that is not suspected of corruption."""
     return any(holder in remaining and holder not in row.doubted for holder in row.holders)
 
 
@@ -74,17 +75,17 @@ def on_node(state: State, node: str) -> list[Artifact]:
     digests_of, doubted = state.index.digests_of, state.index.doubted
     if node not in digests_of:
         return []
-    others = remaining_holders(state) - {node}
+    other_holders = remaining_holders(state) - {node}
     exposed = digests_of[node] - doubted
-    for holder in sorted(others & digests_of.keys()):
-        # An intersection costs only as much as its smaller set.
+    for holder in sorted(other_holders & digests_of.keys()):
+        # Intersect first, because the cost of an intersection depends only on the smaller set.
         exposed -= exposed & digests_of[holder]
-    exposed.update(d for d in sorted(digests_of[node] & doubted) if not is_protected(state.artifacts[d], others))
+    exposed.update(d for d in sorted(digests_of[node] & doubted) if not is_protected(state.artifacts[d], other_holders))
     return [state.artifacts[digest] for digest in sorted(exposed)]
 
 
 def urgency(kind: str) -> int:
-    """Rank a kind of file by how soon it should be saved; lowest first."""
+    """Return the copy priority of a kind of file. Lower values are copied first."""
     return {"model": 0, "games": 2}.get(kind, 1)
 
 
@@ -109,7 +110,7 @@ def summarize(state: State, node: str, rows: Sequence[Artifact]) -> LastCopies:
 
 
 def describe(copies: LastCopies, most: int = 3) -> str:
-    """Name up to `most` of the files for a message, as in `2 files (model 1f0c9a7be2d4 of hex8_2p, ...)`."""
+    """List up to `most` of the files for a message, as in `2 files (model 1f0c9a7be2d4 of hex8_2p, ...)`."""
     names = [f"{f.kind} {f.digest[:12]}{f' of {f.config}' if f.config else ''}" for f in copies.files[:most]]
     rest = f" and {copies.count - len(names)} more" if copies.count > len(names) else ""
     return f"{copies.count} {'file' if copies.count == 1 else 'files'} ({', '.join(names)}{rest})"

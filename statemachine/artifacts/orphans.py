@@ -1,4 +1,4 @@
-"""Orphans: stored files of another cluster that this cluster does not list."""
+"""Orphans: stored files that came from another cluster and are not registered in this one."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ from statemachine.state import Txn
 from statemachine.types import Evidence
 
 LEVEL = 4
-#: the evidence of a former champion that serves because its config has no other champion
+#: Promotion evidence for a stand-in: a former champion that is used because its config has no other champion.
 STAND_IN = Evidence(kind="operator", note="former champion of its previous cluster")
 
 
 def report(txn: Txn, cmd: ReportOrphans) -> bool:
-    """Replace the counts of a node's orphans."""
+    """Replace a node's orphan counts."""
     txn.peers.require(cmd.peer)
     txn.peers.change(cmd.peer, orphans={holder: count for holder, count in sorted(cmd.files.items()) if count})
     return True
 
 
 def register(txn: Txn, cmd: RegisterOrphan) -> bool:
-    """List an orphan. Return false if the file is already listed, in which case only its holders are added."""
+    """Register an orphan. If the file is already registered, only add its holders and return False."""
     is_new = cmd.digest not in txn.artifacts.rows
     if is_new:
         _add_artifact(txn, cmd)
@@ -43,7 +43,7 @@ def register(txn: Txn, cmd: RegisterOrphan) -> bool:
 def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
     kind = cmd.artifact_kind
     if kind in ("model", "games") and not cmd.config:
-        raise Refused(Code.INVALID, f"file {cmd.digest[:12]} of kind {kind} needs a game config")
+        raise Refused(Code.INVALID, f"file {cmd.digest[:12]} of kind {kind} requires a game config")
     # The ID of the job that produced the file is dropped: it may identify a different job in this cluster.
     txn.artifacts.put(
         cmd.digest,
@@ -69,10 +69,11 @@ def _add_artifact(txn: Txn, cmd: RegisterOrphan) -> None:
 
 
 def _add_model(txn: Txn, cmd: RegisterOrphan) -> None:
-    """Add a model with its former status.
+    """Add a model with the status that it had in its previous cluster.
 
-    A champion displaces only a champion that never won a gating match, or a stand-in. A former champion becomes the
-    stand-in of a config without a champion, because the file of the last champion may be lost.
+    An imported champion replaces the current champion only if that is a stand-in or never won a gating match. An
+    imported former champion becomes the stand-in for a config without a champion, because the file of the last champion
+    may be lost.
     """
     totals = usage.totals_of(txn, cmd.config)
     is_first = not txn.state.index.models.get(cmd.config)

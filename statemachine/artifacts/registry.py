@@ -1,4 +1,4 @@
-"""Artifacts: files named by their content, the nodes that hold a verified copy, and what each node holds."""
+"""The registry of artifacts (content-addressed files) and their holders, which are the nodes with a verified copy."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ from statemachine.work import checkpoints, project_versions
 
 
 def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
-    """Register an output of a completed job, held by the node that made it."""
+    """Register an output of a completed job, with the job's node as its holder."""
     model = work.spec.model
-    old = txn.artifacts.get(output.digest)
-    if old is not None:
-        _add(txn, old, job.peer)
+    existing = txn.artifacts.get(output.digest)
+    if existing is not None:
+        _add(txn, existing, job.peer)
     else:
         version = project_versions.run_by(txn.state, job) if txn.cluster.feature_level >= lineage.LEVEL else ""
         txn.artifacts.put(
@@ -66,19 +66,24 @@ def register_output(txn: Txn, output: Output, work: Work, job: Job) -> None:
 
 
 def register(txn: Txn, cmd: RegisterArtifact) -> bool:
-    """Register a file that no job of this cluster made; one of kind `model` becomes a candidate of its config."""
-    old = txn.artifacts.get(cmd.digest)
+    """Register a file that was not produced by a job of this cluster. A model becomes a candidate of its config."""
+    existing = txn.artifacts.get(cmd.digest)
     if cmd.artifact_kind == "model":
-        config = cmd.config or (old.config if old is not None else "")
+        config = cmd.config or (existing.config if existing is not None else "")
         if not config:
-            raise Refused(Code.INVALID, f"model {cmd.digest[:12]} names no config; say which one it plays")
-        if old is not None and old.kind != "model":
-            raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is known as {old.kind}, it cannot become a model")
+            raise Refused(Code.INVALID, f"model {cmd.digest[:12]} has no game config; specify the config that it plays")
+        if existing is not None and existing.kind != "model":
+            raise Refused(
+                Code.CONFLICT, f"artifact {cmd.digest} is already registered as {existing.kind}, not as a model"
+            )
         model_registry.register(txn, cmd.digest, config)
-    if old is not None:
-        if old.size_bytes != cmd.size_bytes:
-            raise Refused(Code.CONFLICT, f"artifact {cmd.digest} is {old.size_bytes} bytes long, not {cmd.size_bytes}")
-        _add(txn, old, cmd.peer)
+    if existing is not None:
+        if existing.size_bytes != cmd.size_bytes:
+            raise Refused(
+                Code.CONFLICT,
+                f"artifact {cmd.digest} is registered with {existing.size_bytes} bytes, not {cmd.size_bytes}",
+            )
+        _add(txn, existing, cmd.peer)
         return False
     txn.artifacts.put(
         cmd.digest,
@@ -98,18 +103,22 @@ def register(txn: Txn, cmd: RegisterArtifact) -> bool:
 
 
 def add_games(txn: Txn, cmd: AddGames) -> bool:
-    """Count a file's games as played now; false when they count already. One that was uploaded as a file counts now."""
-    old = txn.artifacts.get(cmd.digest)
-    if old is not None and (old.kind, old.config) != ("games", cmd.config):
-        known = f"{old.kind} of {old.config}" if old.config else old.kind
+    """Add a file's games to its config's total, even if the file was uploaded earlier.
+
+    Return False if the games have already been counted.
+    """
+    existing = txn.artifacts.get(cmd.digest)
+    if existing is not None and (existing.kind, existing.config) != ("games", cmd.config):
+        registered_as = f"{existing.kind} of {existing.config}" if existing.config else existing.kind
         raise Refused(
-            Code.CONFLICT, f"artifact {cmd.digest} is known as {known}, it cannot become games of {cmd.config}"
+            Code.CONFLICT,
+            f"artifact {cmd.digest} is already registered as {registered_as}, not as games of {cmd.config}",
         )
     register(txn, RegisterArtifact(cmd.digest, cmd.size_bytes, "games", cmd.config, cmd.peer))
-    row = txn.artifacts.require(cmd.digest)
-    if row.counts.get("games"):
+    artifact = txn.artifacts.require(cmd.digest)
+    if artifact.counts.get("games"):
         return False
-    txn.artifacts.change(cmd.digest, counts={**row.counts, "games": cmd.games}, name=row.name or cmd.name)
+    txn.artifacts.change(cmd.digest, counts={**artifact.counts, "games": cmd.games}, name=artifact.name or cmd.name)
     totals = usage.totals_of(txn, cmd.config)
     txn.totals.put(cmd.config, replace(totals, games=totals.games + cmd.games))
     return True
@@ -128,28 +137,32 @@ def drop_holder(txn: Txn, cmd: DropHolder) -> bool:
 
 
 def release_holder(txn: Txn, cmd: ReleaseHolder) -> bool:
-    """Remove a holder so that it can delete its copy; refused for the last copy and for one that is needed."""
-    row = txn.artifacts.require(cmd.digest)
-    if cmd.peer not in row.holders:
+    """Remove a holder so that it can delete its copy. Refuse if the copy is the last one or is still required."""
+    artifact = txn.artifacts.require(cmd.digest)
+    if cmd.peer not in artifact.holders:
         return False
     state = txn.state
-    left = [p for p in replication.good_holders(state, row) if p.peer != cmd.peer]
-    stored = len(replication.stores_with(row))
-    if not left and not stored:
-        raise Refused(Code.CONFLICT, f"{cmd.peer} has the last good copy of {cmd.digest} on a live node; it is kept")
+    other_holders = [p for p in replication.good_holders(state, artifact) if p.peer != cmd.peer]
+    store_copies = len(replication.stores_with(artifact))
+    if not other_holders and not store_copies:
+        raise Refused(Code.CONFLICT, f"cannot release {cmd.digest}: {cmd.peer} has the last valid copy on a live node")
     storage = replication.storage_nodes(state)
-    durable, wanted = stored + sum(p.peer in storage for p in left), replication.wanted_copies(state, row.kind)
-    if cmd.peer in storage and durable < wanted:
+    durable, required = (
+        store_copies + sum(p.peer in storage for p in other_holders),
+        replication.wanted_copies(state, artifact.kind),
+    )
+    if cmd.peer in storage and durable < required:
         raise Refused(
             Code.CONFLICT,
-            f"{cmd.digest} would be on {durable} storage nodes without {cmd.peer}, {wanted} are wanted; it is kept",
+            f"cannot release {cmd.digest} from {cmd.peer}: only {durable} of {required} required copies "
+            "would remain on storage nodes",
         )
-    remove_holder(txn, row, cmd.peer)
+    remove_holder(txn, artifact, cmd.peer)
     return True
 
 
 def doubt_holder(txn: Txn, cmd: DoubtHolder) -> bool:
-    """Do not count a copy until its holder has read it again; false when it is doubted already, or gone."""
+    """Mark a copy as suspect until its holder verifies it. Return False if the copy is already suspect or is gone."""
     row = txn.artifacts.require(cmd.digest)
     if cmd.holder not in row.holders or cmd.holder in row.doubted:
         return False
@@ -165,7 +178,7 @@ def request_sync(txn: Txn, cmd: RequestSync) -> int:
 
 
 def forget(txn: Txn, cmd: ForgetArtifact) -> bool:
-    """Drop the row of a file; refused while a model or an open item needs it."""
+    """Delete a file's record. Refuse if a retained model or an unfinished work item needs the file."""
     row = txn.artifacts.get(cmd.digest)
     if row is None:
         return False
@@ -176,28 +189,31 @@ def forget(txn: Txn, cmd: ForgetArtifact) -> bool:
 
 
 def refuse_needed(txn: Txn, row: Artifact, *, readers: int) -> None:
-    """Refuse the deletion of a file that is needed. `readers` is the number of open items that read it."""
+    """Refuse to delete a file that is still needed. `readers` is the number of unfinished work items that read it."""
     digest, model = row.digest, txn.models.get(row.digest)
     if model is not None and all(
         spare.digest != digest for spare in model_registry.deletable_models(txn.state, model.config)
     ):
-        raise Refused(Code.CONFLICT, f"artifact {digest} is a model and {model.status}; it is kept")
+        raise Refused(
+            Code.CONFLICT, f"cannot delete artifact {digest}: it is a retained model (status: {model.status})"
+        )
     if readers:
-        raise Refused(Code.CONFLICT, f"artifact {digest} is an input of {readers} open work items")
+        items = "work item" if readers == 1 else "work items"
+        raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is an input of {readers} unfinished {items}")
     if project_versions.is_listed(txn.state, digest):
-        raise Refused(Code.CONFLICT, f"artifact {digest} is a version of a project; it is kept")
+        raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is a code version of a project")
     if digest in txn.state.index.kept:
-        raise Refused(Code.CONFLICT, f"artifact {digest} is needed to make a model again that somebody keeps")
+        raise Refused(Code.CONFLICT, f"cannot delete artifact {digest}: it is needed to reproduce a kept model")
 
 
 def models_in_plans(state: State) -> frozenset[str]:
-    """Return the models and heuristic weights that play in a running tournament or test."""
+    """Return the models and heuristic weights that play in a running tournament or A/B test."""
     running = (row.spec.players for row in state.plans.values() if row.status is PlanStatus.RUNNING)
     return frozenset(model_registry.model_of(player) for players in running for player in players)
 
 
 def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:
-    """Take a peer from the holders of a file."""
+    """Remove a node from the holders of a file."""
     txn.artifacts.change(
         row.digest,
         holders=tuple(h for h in row.holders if h != peer),
@@ -206,7 +222,7 @@ def remove_holder(txn: Txn, row: Artifact, peer: str) -> None:
 
 
 def _add(txn: Txn, row: Artifact, peer: str) -> bool:
-    """Count a copy that its peer has just verified; false when nothing is new."""
+    """Record a copy that its node has just verified. Return False if nothing changed."""
     if peer in row.holders and peer not in row.doubted:
         return False
     txn.artifacts.change(
@@ -219,7 +235,9 @@ def _add(txn: Txn, row: Artifact, peer: str) -> bool:
 
 
 def manifests(state: State, after: str, limit: int) -> tuple[list[Manifest], str]:
-    """A page of holders by name, every node among them, and the name to continue after (empty at the end)."""
+    """Return a page of holder manifests, sorted by name and including every node, and the next cursor (empty at the
+    end).
+    """
     names = sorted(state.peers.keys() | state.index.held.keys())
     start = bisect_right(names, after) if after else 0
     page = names[start : start + limit]

@@ -20,7 +20,7 @@ from statemachine.work import queue as work_queue
 
 
 def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
-    """Remove all of the files or none, and cancel the trainings that read them."""
+    """Remove the files atomically, and cancel the training items that read them."""
     state = txn.state
     rows = [txn.artifacts.require(digest) for digest in dict.fromkeys(cmd.digests)]
     affected = list(_trainings_that_read(state, set(cmd.digests)))
@@ -28,9 +28,14 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
     playing = artifact_registry.models_in_plans(state)
     for row in rows:
         if checkpoints.is_managed(state, row):
-            raise Refused(Code.CONFLICT, f"artifact {row.digest} is a checkpoint; it is deleted with its work item")
+            raise Refused(
+                Code.CONFLICT,
+                f"cannot remove artifact {row.digest}: it is a checkpoint, which is deleted with its work item",
+            )
         if row.digest in playing:
-            raise Refused(Code.CONFLICT, f"artifact {row.digest} plays in a running tournament; cancel that first")
+            raise Refused(
+                Code.CONFLICT, f"artifact {row.digest} is playing in a running tournament; cancel the tournament first"
+            )
         # The index still counts the items that are cancelled below.
         artifact_registry.refuse_needed(txn, row, readers=state.index.readers.get(row.digest, 0) - released[row.digest])
         txn.artifacts.delete(row.digest)
@@ -42,7 +47,7 @@ def remove(txn: Txn, cmd: RemoveArtifacts) -> dict[str, list[str]]:
 
 
 def training_chain(state: State, training: Work) -> list[Work]:
-    """Return a training and the steps that prepare its data, last step first."""
+    """Return a training item and the preprocessing items that prepare its data, last stage first."""
     chain = [training]
     for item in chain:
         steps = (name for name in item.spec.depends_on if name.startswith(f"{training.work}-"))
@@ -51,7 +56,7 @@ def training_chain(state: State, training: Work) -> list[Work]:
 
 
 def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
-    """Yield the open items of the loop's trainings that read one of the files, directly or through a step."""
+    """Yield the unfinished training and preprocessing items of each pipeline that reads one of the files."""
     for key in state.configs():
         training = state.work.get(state.index.unique.get(f"training/{key}", ""))
         chain = training_chain(state, training) if training is not None else []
@@ -60,9 +65,9 @@ def _trainings_that_read(state: State, digests: Set[str]) -> Iterator[Work]:
 
 
 def _uncount_import(txn: Txn, row: Artifact) -> None:
-    """Subtract imported games from the total, so that a wrong count no longer widens the window.
+    """Subtract imported games from the config's total, so that a wrong count no longer widens the training window.
 
-    The total of a branch stays as it is, because the other members of its population have counted it too.
+    A branch's total is not changed, because the other members of its population have also counted those games.
     """
     imported = row.counts.get("games", 0) if row.kind == "games" and not row.job else 0
     if imported and row.config not in txn.branches.rows:

@@ -16,40 +16,40 @@ from statemachine.state import State
 from statemachine.work.availability import REACHABLE, holders_of, nodes_with_store, store_nodes_of
 from statemachine.work.project_versions import PROJECT
 
-#: rows that one plan looks at, so that it stays short on the thread that applies
+#: Maximum number of artifacts examined per plan, so that planning does not block the thread that applies entries.
 PLAN_ROWS = 2_000
-#: a last copy that is still not saved after this many intervals of `collect_ms` is offered to a fallback node too
+#: Number of `collect_ms` intervals after which an uncopied last copy is also offered to a fallback node.
 FALLBACK_AFTER = 2
-#: each fallback node is tried for this many intervals
+#: Number of `collect_ms` intervals for which each fallback node is tried.
 FALLBACK_FOR = 5
 
 
 class Copy(Struct, frozen=True):
-    """One file that a target should get, with the (peer, address) pairs that have it."""
+    """A planned transfer of one file to a target, with the (node, address) pairs that can serve the file."""
 
     digest: str
     size_bytes: int
     kind: str
-    #: a node that fetches it, or an object store
+    #: The node that fetches the file, or an object store.
     target: str
-    #: empty for an object store
+    #: The target's address, or empty for an object store.
     address: str
     sources: tuple[tuple[str, str], ...]
-    #: nodes that can get it from an object store, when no source delivers it
+    #: Nodes that can fetch the file from an object store if no source serves it.
     store_nodes: tuple[tuple[str, str], ...] = ()
-    #: the node that puts it into the object store
+    #: The node that uploads the file to the object store.
     via: str = ""
 
 
 class CopyPlan(Struct, frozen=True):
-    """What is missing among the rows that were looked at."""
+    """The missing copies of the artifacts that were examined."""
 
     copies: tuple[Copy, ...]
-    #: files that nobody can serve now
+    #: Files that no node can currently serve.
     lost: tuple[str, ...]
-    #: where the next plan goes on; 0 when this one reached the end
+    #: The offset at which the next plan continues, or 0 if this plan reached the last artifact.
     next: int
-    #: other targets for last copies, used only if the copy in `copies` does not arrive
+    #: Alternative targets for last copies, used only if the transfer in `copies` does not complete.
     fallbacks: tuple[Copy, ...] = ()
 
 
@@ -65,29 +65,33 @@ def storage_nodes(state: State) -> dict[str, Peer]:
 
 
 def good_holders(state: State, row: Artifact) -> list[Peer]:
-    """Holders that are alive, not drained, and whose copy is not doubted. Suspects do not count: they may be gone."""
-    known = [state.peers[h] for h in row.holders if h in state.peers and h not in row.doubted]
-    return [p for p in known if p.status is PeerStatus.ALIVE and not p.draining]
+    """Return the holders that are alive, not draining, and whose copy is not suspect.
+
+    Nodes with the status `suspect` are excluded, because they may be gone.
+    """
+    holders = [state.peers[h] for h in row.holders if h in state.peers and h not in row.doubted]
+    return [p for p in holders if p.status is PeerStatus.ALIVE and not p.draining]
 
 
 def stores_with(row: Artifact) -> list[str]:
-    """The object stores with a copy of a file that is not doubted."""
+    """Return the object stores whose copy of a file is not suspected of corruption."""
     return [h for h in row.holders if h.startswith(STORE) and h not in row.doubted]
 
 
 def wanted_copies(state: State, kind: str) -> int:
-    """How many storage nodes should hold a file of a kind. Versions of projects are needed like models."""
+    """Return how many storage nodes should hold a file of this kind. Code versions are treated like models."""
     rules = state.artifact_rules
     like_model = kind == PROJECT and kind not in rules.copies and state.cluster.feature_level >= 3
     return rules.wanted("model" if like_model else kind)
 
 
 def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
-    """The copies that are missing on storage nodes and in object stores, among `rows` artifacts after the first `skip`.
+    """Plan the missing copies on storage nodes and in object stores, for `rows` artifacts starting at offset `skip`.
 
-    The target follows from the digest and the names of the nodes (rendezvous hashing). So all nodes make the same plan,
-    and few files move when a node comes or goes. Nodes with a used-up quota come last. A copy in an object store counts
-    like one on a storage node. The last copies on leaving nodes come first, and go to any node that has space.
+    Targets are chosen by rendezvous hashing of the digest and the node names, so all nodes compute the same plan and
+    few files move when a node joins or leaves. Nodes that have exhausted their quota are chosen last. A copy in an
+    object store counts like a copy on a storage node. Last copies on leaving nodes are planned first and may go to any
+    node that has free space.
     """
     targets = storage_nodes(state)
     free_bytes = {
@@ -96,36 +100,40 @@ def plan_copies(state: State, skip: int = 0, rows: int = PLAN_ROWS) -> CopyPlan:
         if peer.facts.store_bytes
     }
     stores = sorted(state.index.store_nodes)
-    near = {store: [p for p in nodes_with_store(state, store) if not p.draining] for store in stores}
+    nodes_by_store = {store: [p for p in nodes_with_store(state, store) if not p.draining] for store in stores}
     evacuation = _Evacuation(state)
-    found: list[Copy] = []
+    regular_copies: list[Copy] = []
     lost: list[str] = []
-    looked = 0
+    examined = 0
     for row in islice(state.artifacts.values(), skip, skip + rows):
-        looked += 1
+        examined += 1
         copies = wanted_copies(state, row.kind)
-        kept = stores_with(row)
-        missing = copies - len(kept) - sum(h in targets for h in row.holders if h not in row.doubted)
-        unstored = [store for store in stores if near[store] and store not in kept] if copies else []
+        holding_stores = stores_with(row)
+        missing = copies - len(holding_stores) - sum(h in targets for h in row.holders if h not in row.doubted)
+        missing_stores = (
+            [store for store in stores if nodes_by_store[store] and store not in holding_stores] if copies else []
+        )
         endangered = evacuation.concerns(row)
-        if missing <= 0 and not unstored and not endangered:
+        if missing <= 0 and not missing_stores and not endangered:
             continue
         sources, store_nodes = holders_of(state, row), store_nodes_of(state, row)
         if not sources and not store_nodes:
             lost.append(row.digest)
             continue
         copy = partial(Copy, row.digest, row.size_bytes, row.kind, sources=sources, store_nodes=store_nodes)
-        free = [p for p in targets.values() if p.peer not in row.holders and not p.facts.not_ready]
-        full = {p.peer for p in free if free_bytes.get(p.peer, row.size_bytes) < row.size_bytes}
-        free.sort(key=lambda p: (p.peer in full, _rank(row.digest, p.peer)))
-        planned = [copy(p.peer, p.address) for p in islice(free, max(missing, 0))]
-        planned += [copy(store, "", via=_uploader(row, near[store])) for store in unstored]
+        candidates = [p for p in targets.values() if p.peer not in row.holders and not p.facts.not_ready]
+        full = {p.peer for p in candidates if free_bytes.get(p.peer, row.size_bytes) < row.size_bytes}
+        candidates.sort(key=lambda p: (p.peer in full, _rank(row.digest, p.peer)))
+        planned = [copy(p.peer, p.address) for p in islice(candidates, max(missing, 0))]
+        planned += [copy(store, "", via=_uploader(row, nodes_by_store[store])) for store in missing_stores]
         if endangered:
             evacuation.add(row, planned, copy)
         else:
-            found += planned
+            regular_copies += planned
     urgent = sorted(evacuation.copies, key=lambda copy: last_copies.urgency(copy.kind))
-    return CopyPlan((*urgent, *found), tuple(lost), skip + looked if looked == rows else 0, (*evacuation.fallbacks,))
+    return CopyPlan(
+        (*urgent, *regular_copies), tuple(lost), skip + examined if examined == rows else 0, (*evacuation.fallbacks,)
+    )
 
 
 class _Evacuation:
@@ -153,14 +161,14 @@ class _Evacuation:
         return not self._leaving.isdisjoint(row.holders) and not last_copies.is_protected(row, self._remaining)
 
     def add(self, row: Artifact, planned: list[Copy], copy_to: Callable[[str, str], Copy]) -> None:
-        """Take over the regular copies of a file, and add one if none of them goes to a target with space."""
+        """Add the regular copies of a file to the evacuation, plus one more if none of their targets has free space."""
         candidates = [peer for peer in self._targets if peer.peer not in row.holders]
-        spacious = [peer for peer in candidates if self._free_bytes[peer.peer] >= row.size_bytes]
+        with_space = [peer for peer in candidates if self._free_bytes[peer.peer] >= row.size_bytes]
         chosen = {copy.target for copy in planned}
         self.copies += planned
-        # If every quota is used up, the least preferred node is the most likely to hold cached files that it can evict.
-        target = next((peer for peer in spacious if peer.peer in chosen), None) or next(
-            iter(spacious or reversed(candidates)), None
+        # If every quota is exhausted, the least preferred node is the most likely to have cached files to evict.
+        target = next((peer for peer in with_space if peer.peer in chosen), None) or next(
+            iter(with_space or reversed(candidates)), None
         )
         if target is None:
             return
@@ -168,26 +176,26 @@ class _Evacuation:
         if target.peer not in chosen and not any(copy.via for copy in planned):
             chosen.add(target.peer)
             self.copies.append(copy_to(target.peer, target.address))
-        # The log does not show why a copy fails (NAT, a broken disk), so the other nodes are tried in turn.
-        if others := [peer for peer in candidates if peer.peer not in chosen]:
-            fallback = others[self._round % len(others)]
+        # The cluster state does not show why a copy fails (NAT, a broken disk), so try the other nodes in turn.
+        if unchosen := [peer for peer in candidates if peer.peer not in chosen]:
+            fallback = unchosen[self._round % len(unchosen)]
             self.fallbacks.append(copy_to(fallback.peer, fallback.address))
 
 
 def _free_bytes(state: State, peer: Peer) -> int:
-    """Return how much a node can store within its quota and its disk, as far as it reports them."""
+    """Return the number of bytes that a node can store within its quota and free disk space, if it reports them."""
     facts, unlimited = peer.facts, 2**62
     within_quota = facts.store_bytes - state.index.held_bytes(peer.peer) if facts.store_bytes else unlimited
     return min(within_quota, facts.disk_free_bytes if facts.disk_bytes else unlimited)
 
 
-def _uploader(row: Artifact, near: list[Peer]) -> str:
-    """The node that puts a file into a store: one that has it, where there is one."""
+def _uploader(row: Artifact, store_nodes: list[Peer]) -> str:
+    """Choose the node that uploads a file to an object store, preferring a node that already has the file."""
 
     def order(peer: Peer) -> tuple[bool, bytes]:
         return peer.peer not in row.holders or peer.peer in row.doubted, _rank(row.digest, peer.peer)
 
-    return min(near, key=order).peer
+    return min(store_nodes, key=order).peer
 
 
 def _rank(digest: str, peer: str) -> bytes:

@@ -1,4 +1,4 @@
-"""Transitions of the cluster itself: clock, settings, pause, voters, feature level, remembered requests."""
+"""Cluster-wide transitions: the clock, settings, pausing, voters, the feature level and idempotent requests."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from statemachine.state import State, Txn
 SUPPORTED_FEATURE_LEVEL = 4
 #: The cluster clock never moves further than this in one entry.
 MAX_STEP_MS = 2_000
-#: Nodes that one sentence names.
+#: Maximum number of nodes listed in an error message.
 MAX_NAMED = 10
-#: The event that says which token a command came with.
+#: The audit event that records which token was used for a command.
 OPERATOR_ACTED = "OperatorActed"
 
 _results = msgspec.msgpack.Decoder(Done)
 
 
 def emit_operator_act(txn: Txn, by: str, cmd: Struct) -> None:
-    """Emit the event for a command of an operator; the first field of a command names its target."""
+    """Emit the audit event for an operator's command. The command's first field identifies its target."""
     target = str(getattr(cmd, cmd.__struct_fields__[0]))
     txn.emit(OPERATOR_ACTED, by, act=str(cmd.__struct_config__.tag), target=target)
 
@@ -40,10 +40,10 @@ def record_act(txn: Txn, cmd: RecordAct) -> bool:
 
 
 def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
-    """Move the clock by what a leader's stamp adds to that leader's last one.
+    """Advance the cluster clock by the time between a leader's timestamp and that leader's previous timestamp.
 
-    A stamp of an older term adds nothing; the first of a term adds nothing (the clock stood still while there
-    was no leader); one step is at most `MAX_STEP_MS`.
+    A timestamp from an older term is ignored. The first timestamp of a term does not advance the clock, because the
+    clock stops while there is no leader. One step is at most `MAX_STEP_MS`.
     """
     if term < cluster.clock_term:
         return cluster
@@ -56,21 +56,21 @@ def advance(cluster: Cluster, term: int, elapsed_ms: int) -> Cluster:
 
 
 def change_setting(txn: Txn, cmd: ChangeSetting) -> dict[str, int]:
-    removes = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
+    is_removal = not cmd.value and settings_codec.is_removable(cmd.name, txn.cluster.feature_level)
     try:
-        value = "" if removes else settings_codec.canonical(cmd.name, cmd.value, txn.cluster.feature_level)
+        value = "" if is_removal else settings_codec.canonical(cmd.name, cmd.value, txn.cluster.feature_level)
     except ValueError as error:
         raise Refused(Code.INVALID, str(error)) from None
     if cmd.name.removeprefix("config/") in txn.branches.rows:
-        raise Refused(Code.CONFLICT, f"{cmd.name!r} would hide a branch of that name; choose another one")
+        raise Refused(Code.CONFLICT, f"setting {cmd.name!r} conflicts with a branch of that name; choose another name")
     old = txn.settings.get(cmd.name)
     version = old.version if old else 0
     if cmd.expected_version not in (-1, version):
         raise Refused(
             Code.CONFLICT,
-            f"setting {cmd.name!r} is at version {version}, not {cmd.expected_version}; read it again",
+            f"setting {cmd.name!r} is at version {version}, not {cmd.expected_version}; read it again and retry",
         )
-    if removes:
+    if is_removal:
         if old is not None:
             txn.settings.delete(cmd.name)
             txn.emit("SettingRemoved", cmd.name, by=cmd.by)
@@ -89,7 +89,7 @@ def _changed_fields(old: str, new: str) -> str:
 
 
 def unknown_setting(commands: Iterable[Command]) -> str:
-    """Why this release cannot read a change of settings among these commands; empty when it can."""
+    """Return the error for the first setting change that this release cannot decode, or an empty string."""
     for effect in map(effect_of, commands):
         if isinstance(effect, ChangeSetting) and (effect.value or not settings_codec.is_removable(effect.name)):
             try:
@@ -121,7 +121,7 @@ def configure_voters(txn: Txn, cmd: ConfigureVoters) -> int:
 
 
 def nodes_below_level(state: State, level: int) -> list[Peer]:
-    """Nodes whose release does not support a feature level, without the dead ones that do not vote."""
+    """Return the nodes whose release does not support a feature level, excluding dead non-voting nodes."""
     voters = {v.node for v in state.voters.voters}
     return [
         row
@@ -135,17 +135,17 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
     if cmd.level < cluster.feature_level:
         raise Refused(
             Code.ILLEGAL_TRANSITION,
-            f"the feature level is {cluster.feature_level} and never goes down to {cmd.level}",
+            f"cannot lower the feature level from {cluster.feature_level} to {cmd.level}",
         )
-    behind = nodes_below_level(txn.state, cmd.level)
-    if behind:
-        named = ", ".join(
+    outdated = nodes_below_level(txn.state, cmd.level)
+    if outdated:
+        names = ", ".join(
             f"{row.peer!r} (release {row.facts.release or 'unknown'}, level {row.facts.feature_level})"
-            for row in behind[:MAX_NAMED]
+            for row in outdated[:MAX_NAMED]
         )
-        more = f" and {len(behind) - MAX_NAMED} more" if len(behind) > MAX_NAMED else ""
+        more = f" and {len(outdated) - MAX_NAMED} more" if len(outdated) > MAX_NAMED else ""
         raise Refused(
-            Code.CONFLICT, f"feature level {cmd.level} is not supported by {named}{more}; upgrade or remove them first"
+            Code.CONFLICT, f"feature level {cmd.level} is not supported by {names}{more}; upgrade or remove them first"
         )
     if cmd.level != cluster.feature_level:
         txn.cluster = replace(cluster, feature_level=cmd.level)
@@ -154,12 +154,12 @@ def raise_feature_level(txn: Txn, cmd: RaiseFeatureLevel) -> int:
 
 
 def remembered_result(txn: Txn, cmd: Once) -> Done | None:
-    """The result that an earlier command left under this request id, or None."""
+    """Return the stored result of an earlier command with this request ID, or None."""
     row = txn.requests.get(cmd.request)
     if row is None:
         return None
     if row.kind != kind_of(cmd.command):
-        raise Refused(Code.CONFLICT, f"request {cmd.request!r} was a {row.kind}; choose another id")
+        raise Refused(Code.CONFLICT, f"request ID {cmd.request!r} was already used for {row.kind}; choose another ID")
     return _results.decode(row.result)
 
 
@@ -167,11 +167,11 @@ def refuse_expired(txn: Txn, cmd: Once) -> None:
     if cmd.expires_at_ms <= txn.now_ms:
         raise Refused(
             Code.EXPIRED,
-            f"request {cmd.request!r} expired at {cmd.expires_at_ms} ms of the cluster clock, which is {txn.now_ms}; "
-            "look whether it took effect, then send it under a new id",
+            f"request {cmd.request!r} expired at {cmd.expires_at_ms} ms on the cluster clock (now {txn.now_ms} ms); "
+            "check whether it took effect, and if not, send it again with a new ID",
         )
     if len(txn.requests) >= txn.state.limits.requests:
-        raise Refused(Code.LIMIT, f"{txn.state.limits.requests} request ids are remembered; try again later")
+        raise Refused(Code.LIMIT, f"too many stored request IDs (limit {txn.state.limits.requests}); try again later")
 
 
 def remember_result(txn: Txn, cmd: Once, result: Done) -> None:

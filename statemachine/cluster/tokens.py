@@ -1,9 +1,9 @@
-"""Transitions of API tokens.
+"""State transitions of API tokens.
 
-    valid -> ended      revoked by an operator, expired by the clock, or its node was removed
-    ended -> deleted    after the retention; until then its use is refused with the reason
+    valid -> ended      the token was revoked or expired, or its node was removed
+    ended -> deleted    after the retention period; until then, requests are rejected with the reason
 
-The state has only the sha256 of a secret. Secrets are 256 random bits, so the hash needs no salt.
+The state contains only the SHA-256 digest of a secret. Secrets are 256 random bits, so the hash needs no salt.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from statemachine.schema.tokens import Token
 from statemachine.state import Txn
 from statemachine.types import Scope
 
-#: the configured token, which is not a row
+#: The name of the root token, which comes from the node configuration and is not stored in the state.
 ROOT = "root"
-#: what a token of each scope is good for
+#: The permissions that each scope grants.
 GRANTS: dict[Scope, frozenset[Scope]] = {
     Scope.READ: frozenset({Scope.READ}),
     Scope.SUBMIT: frozenset({Scope.READ, Scope.SUBMIT}),
@@ -27,42 +27,44 @@ GRANTS: dict[Scope, frozenset[Scope]] = {
 
 
 def node_token_name(peer: str) -> str:
-    """What the token of a node is called."""
+    """Return the name of a node's token."""
     return f"node:{peer}"
 
 
 def create(txn: Txn, cmd: CreateToken) -> dict[str, str | int]:
-    """Create a token. The same token again changes nothing, nor its expiry."""
+    """Create a token. Repeating the command changes nothing, not even the expiry time."""
     if cmd.name == ROOT:
-        raise Refused(Code.INVALID, f"{ROOT!r} is the token of the nodes' own settings; choose another name")
+        raise Refused(Code.INVALID, f"the token name {ROOT!r} is reserved for the root token; choose another name")
     if (cmd.scope is Scope.NODE) != bool(cmd.peer):
-        raise Refused(Code.INVALID, f"token {cmd.name!r}: a token of scope node, and no other, is bound to a node")
+        raise Refused(
+            Code.INVALID, f"token {cmd.name!r}: scope 'node' requires a node, and other scopes must not specify one"
+        )
     if cmd.uses and cmd.scope is not Scope.JOIN:
-        raise Refused(Code.INVALID, f"token {cmd.name!r}: only a token of scope join counts its uses")
+        raise Refused(Code.INVALID, f"token {cmd.name!r}: a limit on uses requires scope 'join'")
     expires = txn.now_ms + cmd.expires_in_ms if cmd.expires_in_ms else 0
     row = Token(cmd.name, cmd.scope, cmd.sha256, txn.now_ms, expires, cmd.peer, uses=cmd.uses)
     return _put(txn, row)
 
 
 def _put(txn: Txn, row: Token) -> dict[str, str | int]:
-    """Write a new token, unless it is there already. Raises Refused."""
-    old = txn.tokens.get(row.name)
-    if old is not None and not old.ended:
-        asked = (row.scope, row.sha256, row.peer, row.uses, row.bought_with)
-        if (old.scope, old.sha256, old.peer, old.uses, old.bought_with) != asked:
-            raise Refused(Code.CONFLICT, f"a token {row.name!r} exists; revoke it first, or choose another name")
-        return {"name": old.name, "expires_at_ms": old.expires_at_ms}
+    """Store a new token unless an identical one exists. Raises Refused."""
+    existing = txn.tokens.get(row.name)
+    if existing is not None and not existing.ended:
+        requested = (row.scope, row.sha256, row.peer, row.uses, row.bought_with)
+        if (existing.scope, existing.sha256, existing.peer, existing.uses, existing.bought_with) != requested:
+            raise Refused(Code.CONFLICT, f"token {row.name!r} already exists; revoke it first, or choose another name")
+        return {"name": existing.name, "expires_at_ms": existing.expires_at_ms}
     if row.sha256 in txn.state.index.tokens:
-        raise Refused(Code.CONFLICT, f"the secret of token {row.name!r} is that of another token; draw a new one")
+        raise Refused(Code.CONFLICT, f"token {row.name!r} has the same secret as another token; generate a new secret")
     if len(txn.tokens) >= txn.state.limits.tokens:
-        raise Refused(Code.LIMIT, f"{len(txn.tokens)} tokens are kept; revoke some, or raise limits.tokens")
+        raise Refused(Code.LIMIT, f"too many tokens ({len(txn.tokens)}); revoke some, or raise limits.tokens")
     txn.tokens.put(row.name, row)
     txn.emit("TokenCreated", row.name, scope=row.scope, peer=row.peer, bought_with=row.bought_with)
     return {"name": row.name, "expires_at_ms": row.expires_at_ms}
 
 
 def revoke(txn: Txn, cmd: RevokeToken) -> bool:
-    """End a token; False when it was over already."""
+    """Revoke a token. Return False if it has already been revoked or has expired."""
     row = txn.tokens.require(cmd.name)
     if row.ended:
         return False
@@ -71,37 +73,39 @@ def revoke(txn: Txn, cmd: RevokeToken) -> bool:
 
 
 def redeem(txn: Txn, cmd: RedeemToken) -> dict[str, str | int]:
-    """Exchange one use of a join token for the node's own token. A repeat takes no second use."""
-    join = txn.tokens.require(cmd.join)
-    if join.scope is not Scope.JOIN or join.ended:
+    """Exchange one use of a join token for a node token. Repeating the command does not consume another use."""
+    join_token = txn.tokens.require(cmd.join)
+    if join_token.scope is not Scope.JOIN or join_token.ended:
         raise Refused(
-            Code.ILLEGAL_TRANSITION, f"token {cmd.join!r} lets no node in: {join.ended or 'it is no join token'}"
+            Code.ILLEGAL_TRANSITION,
+            f"cannot join with token {cmd.join!r}: {join_token.ended or 'it is not a join token'}",
         )
     name = node_token_name(cmd.peer)
-    own = txn.tokens.get(name)
-    if own is not None and not own.ended:
-        if (own.sha256, own.bought_with) == (cmd.sha256, cmd.join):
-            return {"name": name, "expires_at_ms": own.expires_at_ms}
+    node_token = txn.tokens.get(name)
+    if node_token is not None and not node_token.ended:
+        if (node_token.sha256, node_token.bought_with) == (cmd.sha256, cmd.join):
+            return {"name": name, "expires_at_ms": node_token.expires_at_ms}
         raise Refused(
             Code.CONFLICT,
-            f"node {cmd.peer!r} has a token already; an operator revokes {name!r} before it may join anew",
+            f"node {cmd.peer!r} already has a token; an operator must revoke {name!r} before the node can join again",
         )
     peer = txn.peers.get(cmd.peer)
-    votes = any(voter.node == cmd.peer for voter in txn.state.voters.voters)
-    if votes or (peer is not None and peer.role == "voter"):
-        raise Refused(Code.CONFLICT, f"{cmd.peer!r} is a voter, which no join token lets in; choose another node id")
-    if join.uses and join.used >= join.uses:
+    is_voter = any(voter.node == cmd.peer for voter in txn.state.voters.voters)
+    if is_voter or (peer is not None and peer.role == "voter"):
+        raise Refused(Code.CONFLICT, f"{cmd.peer!r} is a voter and cannot use a join token; choose another node ID")
+    if join_token.uses and join_token.used >= join_token.uses:
         raise Refused(
-            Code.ILLEGAL_TRANSITION, f"join token {cmd.join!r} has let in {join.used} nodes, as many as it may"
+            Code.ILLEGAL_TRANSITION,
+            f"join token {cmd.join!r} has reached its maximum number of uses ({join_token.used})",
         )
-    txn.tokens.change(join.name, used=join.used + 1)
+    txn.tokens.change(join_token.name, used=join_token.used + 1)
     return _put(txn, Token(name, Scope.NODE, cmd.sha256, txn.now_ms, 0, cmd.peer, bought_with=cmd.join))
 
 
 def end_node_tokens(txn: Txn, peer: str, reason: str) -> None:
-    """End all tokens of a node."""
-    for name, known in txn.state.tokens.items():
-        if known.peer == peer and not known.ended:
+    """Revoke all tokens of a node."""
+    for name, token in txn.state.tokens.items():
+        if token.peer == peer and not token.ended:
             _end(txn, txn.tokens.require(name), reason)
 
 
@@ -111,7 +115,7 @@ def _end(txn: Txn, row: Token, reason: str) -> None:
 
 
 def on_due(txn: Txn, row: Token) -> None:
-    """Expire a token, or forget one that is over."""
+    """Expire a valid token, or delete an invalid token at the end of its retention period."""
     if row.ended:
         txn.tokens.delete(row.name)
     else:

@@ -1,12 +1,12 @@
-"""Commands of the replicated log, in a file a noun; here is what holds for any of them.
+"""Commands of the Raft log, with one module per resource. This module has the code that is common to all commands.
 
-They are the wire format of the log: one frozen Struct a command, tagged with an explicit kind.
+Commands are the wire format of the log. Each command is a frozen Struct that is tagged with an explicit kind.
 
-- Kinds are only added and never change their meaning; a new meaning is a new kind with a number (`work.add.2`).
-- A field may be appended with a default until the level of its kind is released. After that a new field, also of a
-  nested value, is a new kind in `FEATURE_LEVELS`: a replica of an older release cannot read an unknown field.
-- Values are integers and text: nothing may depend on a machine's floating point. What needs a clock or randomness is
-  decided by the proposer.
+- A kind is never removed and never changes its meaning. A new meaning needs a new, numbered kind (`work.add.2`).
+- A field with a default may be appended until the kind's feature level is released. After that, a new field (even in a
+  nested value) needs a new kind in `FEATURE_LEVELS`, because older releases cannot decode unknown fields.
+- Values are integers and strings, so that no result depends on floating-point behaviour. The proposer determines any
+  value that needs a clock or randomness.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ T = TypeVar("T")
 
 
 class Once(Base, frozen=True, tag="once"):
-    """Run a command at most once: its result is remembered under the request id until the expiry."""
+    """Run a command at most once. The result is stored under the request ID until the request expires."""
 
     request: Id
     expires_at_ms: Natural
@@ -49,7 +49,7 @@ class Once(Base, frozen=True, tag="once"):
 
 
 class Signed(Base, frozen=True, tag="signed"):
-    """Run a command and emit an event that names the token it came with, in one step."""
+    """Atomically run a command and emit an audit event that identifies the token that was used."""
 
     by: Short
     command: Effect | Once
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     Effect = Base
 else:
     __getattr__ = old_names.names_of(__name__)
-    #: all commands but the two that carry one: those of all files that are imported above
+    #: All commands from the modules imported above, excluding the wrappers `Once` and `Signed`.
     _kinds = [*Base.__subclasses__(), *AddWork.__subclasses__()]
     Effect = reduce(or_, (kind for kind in _kinds if kind not in (Once, Signed)))
 Command = Effect | Once | Signed
@@ -68,7 +68,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Command] = msgspec.msgpack.Decoder(Command)
 
 
-#: commands that came after level 1, and the feature level that lets them into the log
+#: The minimum feature level of each command that was added after level 1.
 FEATURE_LEVELS: dict[type[Struct], int] = {
     **dict.fromkeys((AddWork2, ResumeGauntlet, RefuseModel), 2),
     **dict.fromkeys((StartPlan, RecordMeeting, ForfeitMatch, EndPlan), 2),
@@ -85,24 +85,24 @@ FEATURE_LEVELS: dict[type[Struct], int] = {
 
 
 def effect_of(command: Command) -> Effect:
-    """The command without `Once` and `Signed`."""
+    """Return the command without its `Once` and `Signed` wrappers."""
     while isinstance(command, Once | Signed):
         command = command.command
     return command
 
 
 def level_of(command: Command) -> int:
-    """The feature level the cluster must have before this command may be in its log."""
+    """Return the feature level that the cluster needs before this command may be appended to the log."""
     return FEATURE_LEVELS.get(type(effect_of(command)), 1)
 
 
 def kind_of(command: Command) -> str:
-    """The command's name on the wire."""
+    """Return the command's name in the wire format."""
     return str(command.__struct_config__.tag)
 
 
 def encode_command(command: Command) -> bytes:
-    """Encode for the log (msgpack, tagged by kind)."""
+    """Encode a command for the log as msgpack, tagged with its kind."""
     return _encoder.encode(command)
 
 
@@ -115,19 +115,20 @@ def decode_command(data: bytes) -> Command:
 
 
 def decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes) -> T:
-    """Decode; whatever is wrong with the bytes is raised as one of msgspec's errors."""
+    """Decode bytes, raising a msgspec error for any kind of invalid input."""
     try:
         return decoder.decode(data)
     except (UnicodeDecodeError, RecursionError) as error:
-        deep = isinstance(error, RecursionError)
-        raise msgspec.DecodeError("nested too deeply" if deep else f"text that is not UTF-8: {error}") from None
+        is_too_deep = isinstance(error, RecursionError)
+        message = "the data is nested too deeply" if is_too_deep else f"invalid UTF-8 text: {error}"
+        raise msgspec.DecodeError(message) from None
 
 
 class CheckedCommand(bytes):
-    """An encoded command with its decoded value, so that the leader decodes it once and not at every step.
+    """An encoded command that caches its decoded value, so that the leader decodes it only once.
 
-    A replica takes one wherever it takes encoded commands; to msgspec it must be given as `bytes(command)`.
-    Raises msgspec.MsgspecError when the log could not be read with it.
+    A replica accepts an instance wherever it accepts encoded commands, but msgspec requires `bytes(command)`. The
+    constructor raises msgspec.MsgspecError if the command cannot be decoded.
     """
 
     command: Command
@@ -139,9 +140,9 @@ class CheckedCommand(bytes):
 
 
 def command_problem(data: bytes) -> str:
-    """Why the log could not take an encoded command; empty when it can."""
+    """Return the reason that an encoded command cannot be appended to the log, or an empty string if it is valid."""
     if len(data) > MAX_COMMAND_BYTES:
-        return f"it has {len(data)} bytes, the limit is {MAX_COMMAND_BYTES}"
+        return f"the command is too large ({len(data)} bytes, limit {MAX_COMMAND_BYTES})"
     try:
         decode_command(data)
     except msgspec.MsgspecError as error:

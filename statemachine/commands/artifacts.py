@@ -1,4 +1,4 @@
-"""Commands about files, and who has a copy."""
+"""Commands for artifacts and the nodes that store them."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from statemachine.types import MAX_COUNT, Counts, Digest, Id, Natural, Short
 
 
 class AddHolder(Base, frozen=True, tag="artifact.hold"):
-    """A peer has verified its own copy of a file."""
+    """Record that a node has verified its copy of a file."""
 
     digest: Digest
     peer: Id
 
 
 class DropHolder(Base, frozen=True, tag="artifact.drop"):
-    """A peer no longer has a file."""
+    """Record that a node no longer has a file."""
 
     digest: Digest
     peer: Id
 
 
 class ReleaseHolder(Base, frozen=True, tag="artifact.release"):
-    """A peer asks to delete its copy. Refused while there are too few others; it deletes after the answer."""
+    """Request permission for a node to delete its copy of a file. Refused if too few other copies exist."""
 
     digest: Digest
     peer: Id
 
 
 class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
-    """A peer received wrong bytes from a holder. The holder reads its copy again."""
+    """Report that a holder served corrupt data. The holder then verifies its copy."""
 
     digest: Digest
     holder: Id
@@ -40,13 +40,13 @@ class DoubtHolder(Base, frozen=True, tag="artifact.doubt"):
 
 
 class RequestSync(Base, frozen=True, tag="artifact.sync"):
-    """Have every node check at once whether it should copy files."""
+    """Make every node check immediately whether it needs to copy files."""
 
     reason: Short = ""
 
 
 class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
-    """Make a file known that no job made (an imported model, an uploaded data set)."""
+    """Register a file that was not produced by a job, such as an imported model or an uploaded data set."""
 
     digest: Digest
     size_bytes: Natural
@@ -57,26 +57,26 @@ class RegisterArtifact(Base, frozen=True, tag="artifact.register"):
 
 
 class AddGames(Base, frozen=True, tag="games.add"):
-    """Count the games of a file that no job made for their config, once."""
+    """Add the games in an imported file to their config's total. A file is counted only once."""
 
     digest: Digest
     size_bytes: Natural
     config: Annotated[str, Meta(min_length=1, max_length=64)]
     peer: Id
     games: Annotated[int, Meta(ge=1, le=MAX_COUNT)]
-    #: programs go by its ending
+    #: The file name. Programs infer the file format from its extension.
     name: Short = ""
 
 
 class ForgetArtifact(Base, frozen=True, tag="artifact.forget"):
-    """Drop a file that nothing needs any more; its holders then delete it."""
+    """Unregister a file that is no longer needed. Its holders then delete their copies."""
 
     digest: Digest
     reason: Short = ""
 
 
 class RemoveArtifacts(Base, frozen=True, tag="artifact.remove"):
-    """Drop files at an operator's request, and cancel the trainings of the loop that read them."""
+    """Remove files at an operator's request, and cancel the pipeline's training items that read them."""
 
     reason: Short
     digests: Annotated[tuple[Digest, ...], Meta(min_length=1, max_length=1000)]

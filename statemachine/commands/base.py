@@ -1,10 +1,10 @@
-"""What all commands have in common."""
+"""The base class and size limit of commands."""
 
 from __future__ import annotations
 
 from msgspec import Struct
 
-#: One encoded command; larger ones are refused before they reach the log.
+#: Maximum size of an encoded command. Larger commands are rejected before they reach the log.
 MAX_COMMAND_BYTES = 256 * 1024
 
 

@@ -1,4 +1,4 @@
-"""Commands about branches: ways of learning beside the config they are compared with."""
+"""Commands for branches: training experiments that fork a game config and are compared with it."""
 
 from __future__ import annotations
 
@@ -11,36 +11,36 @@ from statemachine.types import HEX_OR_NOTHING, NamePart, Natural, Ref, Short, Te
 
 
 class BranchSpec(Value, frozen=True):
-    """One run of a way of learning."""
+    """The specification of one run of a training experiment."""
 
-    #: its name as a config
+    #: The branch's own config name.
     branch: NamePart
-    #: the config that it starts from, and whose settings it has but for its changes
+    #: The config that the branch is forked from. The branch inherits its settings, except for `changes`.
     parent: NamePart
-    #: what the runs of one way of learning, and its control runs, are called together
+    #: The name shared by all runs of one experiment, including its control runs.
     group: NamePart
-    #: path of a field of the config: its value as JSON
+    #: Overridden settings: the path of a config field mapped to its JSON value.
     changes: Annotated[dict[Short, Text], Meta(max_length=64)] = {}
-    #: the version of the project that its jobs run; empty: the selected one
+    #: The code version that the branch's jobs run. If empty, they run the project's selected version.
     version: Annotated[str, Meta(pattern=HEX_OR_NOTHING)] = ""
-    #: machine time after which it ends; 0: a person ends it
+    #: The machine time after which the branch completes. If 0, it runs until an operator stops it.
     machine_ms: Natural = 0
-    #: it makes a first model of its own and does not go on from the champion of its parent
+    #: Whether the branch creates its own initial model instead of starting from its parent's champion.
     anew: bool = False
-    #: it changes nothing, so that the others of its group have something to be compared with
+    #: Whether this is a control run, which changes no settings and serves as the baseline for its group.
     control: bool = False
-    #: it learns from the games of its whole group
+    #: Whether the branch trains on the games of its whole group.
     shares_games: bool = False
 
 
 class StartBranches(Base, frozen=True, tag="branch.start"):
-    """Have a config learn in other ways beside itself. All of them start, or none."""
+    """Atomically start experiment branches, which run in parallel with their parent config."""
 
     branches: Annotated[tuple[BranchSpec, ...], Meta(min_length=1, max_length=64)]
 
 
 class EndBranch(Base, frozen=True, tag="branch.end"):
-    """End a branch: completed, cancelled or failed. What it has open is cancelled; its models and games stay."""
+    """Mark a branch as completed, cancelled or failed, and cancel its unfinished work. Its models and games remain."""
 
     branch: Ref
     status: Short
@@ -48,7 +48,7 @@ class EndBranch(Base, frozen=True, tag="branch.end"):
 
 
 class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
-    """Have the parent of a branch go on with its settings, version, champion and games."""
+    """Make a branch's parent config adopt the branch's settings, code version, champion and games."""
 
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
@@ -56,7 +56,7 @@ class TakeOverBranch(Base, frozen=True, tag="branch.take-over"):
 
 
 class TakeBackBranch(Base, frozen=True, tag="branch.take-back"):
-    """Undo the taking over of a branch."""
+    """Undo `TakeOverBranch`."""
 
     branch: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]

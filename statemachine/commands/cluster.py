@@ -1,4 +1,4 @@
-"""Commands about the cluster as a whole: its settings, voters and feature level."""
+"""Cluster-wide commands: settings, pausing, voters and the feature level."""
 
 from __future__ import annotations
 
@@ -11,41 +11,41 @@ from statemachine.types import Id, Short, VoterInfo
 
 
 class ChangeSetting(Base, frozen=True, tag="setting.change"):
-    """Set one cluster setting (canonical JSON text), if its version is still the expected one.
+    """Set a cluster setting to a JSON value, if the setting still has the expected version.
 
-    An empty value removes a machine; it is refused for all others.
+    An empty value removes the setting. It is refused unless the setting's group is removable, as machines are.
     """
 
     name: Id
     value: Annotated[str, Meta(max_length=65536)]
-    #: -1 means whatever is there
+    #: Use -1 to accept any current version.
     expected_version: int = -1
     by: Short = ""
 
 
 class PauseCluster(Base, frozen=True, tag="cluster.pause"):
-    """Stop (or resume) placement and controllers; reports and reads go on."""
+    """Pause or resume scheduling and the controllers. Reports and reads are still served during a pause."""
 
     paused: bool
     reason: Short = ""
 
 
 class ConfigureVoters(Base, frozen=True, tag="cluster.voters"):
-    """Who votes from this entry on. Only consensus appends it; it is recorded and never refused."""
+    """Set the voters from this entry on. Only the Raft layer appends this command, and it is never refused."""
 
     voters: Annotated[tuple[VoterInfo, ...], Meta(min_length=1, max_length=64)]
-    #: the request that asked for the change; empty when consensus filled in what it learned
+    #: The ID of the request for this change, or empty if the Raft layer only recorded details that it discovered.
     request: Short = ""
 
 
 class RaiseFeatureLevel(Base, frozen=True, tag="cluster.feature"):
-    """Let newer commands be proposed. Replicas of an older release turn read-only."""
+    """Raise the feature level to allow newer commands. Replicas that do not support the level become read-only."""
 
     level: Annotated[int, Meta(ge=1, le=1000)]
 
 
 class RecordAct(Base, frozen=True, tag="audit.record"):
-    """Record an act of an operator that is no command: a shutdown, a transfer of leadership."""
+    """Record an operator action that is not a command, such as a shutdown or a leadership transfer."""
 
     by: Short
     act: Short

@@ -1,4 +1,4 @@
-"""Commands about the tests of candidates."""
+"""Commands for gauntlets, the gating matches that decide whether a candidate model is promoted."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from statemachine.types import Digest, Elo, Evidence, GauntletId, Id, Short
 
 
 class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
-    """Open an evaluation of a candidate against the champion, and baselines for its rating."""
+    """Start a gating match of a candidate model against the champion, with games against baselines for its rating."""
 
     gauntlet: GauntletId
     config: Id
     candidate: Digest
     opponent: Id
     baselines: Annotated[tuple[Id, ...], Meta(max_length=8)] = ()
-    #: bounds of the sequential test in Elo, and its error rates in thousandths
+    #: The Elo bounds of the SPRT, and its error rates in thousandths.
     elo0: Elo = 0
     elo1: Elo = 70
     alpha_milli: Annotated[int, Meta(ge=1, le=499)] = 50
@@ -29,7 +29,7 @@ class StartGauntlet(Base, frozen=True, tag="gauntlet.start"):
 
 
 class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
-    """Close a gauntlet with its verdict: accepted, rejected, inconclusive or abandoned."""
+    """Finish a gating match with its decision: accepted, rejected, inconclusive or abandoned."""
 
     gauntlet: Id
     verdict: Short
@@ -37,7 +37,7 @@ class ConcludeGauntlet(Base, frozen=True, tag="gauntlet.conclude"):
 
 
 class ResumeGauntlet(Base, frozen=True, tag="gauntlet.resume"):
-    """Go on with a test that ended undecided. What it has played counts."""
+    """Resume a gating match that finished without a decision. The games already played still count."""
 
     gauntlet: Id
     cap_games: Annotated[int, Meta(ge=2, le=10**6)]

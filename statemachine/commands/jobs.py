@@ -1,4 +1,4 @@
-"""Commands about attempts, most of them from the node that runs one."""
+"""Commands for jobs. Most are sent by the node that runs the job."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import Counts, Digest, Id, JobProgress, MatchResult, Nat
 
 
 class ReportJob(Base, frozen=True, tag="job.report"):
-    """The agent reports `starting`, then `running` (which uses up the attempt)."""
+    """Report that a job is `starting` or `running`. A running job counts against the item's `max_attempts`."""
 
     job: Ref
     fence: Natural
@@ -20,13 +20,13 @@ class ReportJob(Base, frozen=True, tag="job.report"):
 
 
 class RenewJobs(Base, frozen=True, tag="job.renew"):
-    """Extend the leases of a worker that sends no heartbeats. The result lists the fences that are over."""
+    """Renew the job leases of an external worker, which sends no heartbeats. The result lists the stale fences."""
 
     jobs: Annotated[tuple[JobProgress, ...], Meta(min_length=1, max_length=256)]
 
 
 class CompleteJob(Base, frozen=True, tag="job.complete"):
-    """The attempt succeeded: its totals, files and match results count, once, together."""
+    """Report that a job succeeded. Its counts, output files and match results are recorded atomically and only once."""
 
     job: Ref
     fence: Natural
@@ -34,18 +34,18 @@ class CompleteJob(Base, frozen=True, tag="job.complete"):
     metrics: Params = {}
     outputs: Annotated[tuple[Output, ...], Meta(max_length=1024)] = ()
     match: MatchResult | None = None
-    #: the attempt was told to stop and kept a valid part of its work
+    #: Whether the job was stopped early and saved a valid partial result.
     stopped: bool = False
     exit_code: int = 0
     at_ms: Natural = 0
 
 
 class FailJob(Base, frozen=True, tag="job.fail"):
-    """The attempt failed. The class decides what comes next; the text is mandatory."""
+    """Report that a job failed. The error class determines how the item is retried, and the message is required."""
 
     job: Ref
     fence: Natural
-    #: user, infrastructure, oom, cuda, preempted, timeout, hung, no_output, lost, stopped
+    #: One of user, infrastructure, oom, cuda, preempted, timeout, hung, no_output, lost or stopped.
     error_class: Id
     error: Annotated[str, Meta(min_length=1, max_length=4096)]
     exit_code: int = 0
@@ -53,20 +53,23 @@ class FailJob(Base, frozen=True, tag="job.fail"):
 
 
 class RestartJob(Base, frozen=True, tag="job.restart"):
-    """A job's program failed and is started again on its node, under the same fence. No attempt is used up."""
+    """Record that a job's program failed and is restarted on the same node, with the same fence.
+
+    A restart does not count against `max_attempts`.
+    """
 
     job: Ref
     fence: Natural
-    #: how many restarts there are with this one; an earlier number is a repeat
+    #: The number of restarts, including this one. A number that was already recorded marks a duplicate command.
     count: Annotated[int, Meta(ge=1, le=1000)]
-    #: what it failed of this time
+    #: The error class of the failure that caused this restart.
     error_class: Id
     error: Annotated[str, Meta(min_length=1, max_length=1024)]
     at_ms: Natural = 0
 
 
 class SaveCheckpoint(Base, frozen=True, tag="job.checkpoint"):
-    """Register a checkpoint of a running job, held by its node. `statemachine.work.checkpoints` says which are kept."""
+    """Register a running job's checkpoint, stored on its node. See `statemachine.work.checkpoints` for retention."""
 
     job: Ref
     fence: Natural
@@ -79,13 +82,13 @@ class ReportCheckpointProblem(Base, frozen=True, tag="job.checkpoint_problem"):
 
     job: Ref
     fence: Natural
-    #: true: a checkpoint could not be restored; false: one could not be saved or uploaded
+    #: True if a checkpoint could not be restored, and false if one could not be saved or uploaded.
     lost: bool
     error: Annotated[str, Meta(min_length=1, max_length=512)]
 
 
 class ReleaseJob(Base, frozen=True, tag="job.release"):
-    """The node returns a job that it has not started. No attempt is used up."""
+    """Requeue the item of a job that its node has not started. This does not count against `max_attempts`."""
 
     job: Ref
     fence: Natural
@@ -93,10 +96,10 @@ class ReleaseJob(Base, frozen=True, tag="job.release"):
 
 
 class StopJob(Base, frozen=True, tag="job.stop"):
-    """Ask for an attempt to be stopped with its grace; its item returns to the queue."""
+    """Request a graceful stop of a job. Its work item returns to the queue."""
 
     job: Ref
     fence: Natural
     reason: Short
-    #: the stop counts as a failure of this class, such as `hung`
+    #: If set, the stop counts as a failure with this error class, such as `hung`.
     error_class: Annotated[str, Meta(max_length=32)] = ""

@@ -1,4 +1,4 @@
-"""Commands about the matches that ratings are made of."""
+"""Commands for the matches from which ratings are computed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import Id, MatchResult, Natural, Ref, Short
 
 
 class RecordMatch(Base, frozen=True, tag="match.record"):
-    """Count games between two participants once, by match id."""
+    """Record the games between two players. Each match ID is counted only once."""
 
     match: Id
     config: Id
@@ -20,16 +20,16 @@ class RecordMatch(Base, frozen=True, tag="match.record"):
 
 
 class VoidMatch(Base, frozen=True, tag="match.void"):
-    """Take a match out of the table again, exactly."""
+    """Void a match, subtracting its results from the standings."""
 
     match: Id
     reason: Short
 
 
 class VoidNodeMatches(Base, frozen=True, tag="match.void.node"):
-    """Take all matches that one node reported since a moment out of the table, exactly."""
+    """Void all matches that a node reported since a given time, subtracting their results from the standings."""
 
     peer: Ref
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
-    #: of the cluster clock
+    #: The start time, on the cluster clock.
     since_ms: Natural = 0

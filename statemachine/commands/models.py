@@ -1,4 +1,4 @@
-"""Commands about models and who is champion."""
+"""Commands for models and promotions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import Digest, Evidence, Id, Natural, Short, Text, WorkI
 
 
 class RefuseModel(Base, frozen=True, tag="model.refuse"):
-    """Reject a candidate before any test: it cannot play, or loses to a baseline."""
+    """Reject a candidate model before its gating match, because it cannot play or loses to a baseline."""
 
     config: Id
     model: Digest
@@ -19,7 +19,7 @@ class RefuseModel(Base, frozen=True, tag="model.refuse"):
 
 
 class PromoteModel(Base, frozen=True, tag="model.promote"):
-    """Make a model the champion of its config, if the champion is still the one it was tested against."""
+    """Promote a model to champion of its config, if the champion that it was tested against is still current."""
 
     config: Id
     model: Digest
@@ -28,7 +28,7 @@ class PromoteModel(Base, frozen=True, tag="model.promote"):
 
 
 class RollbackModel(Base, frozen=True, tag="model.rollback"):
-    """Put a former champion back."""
+    """Restore a former champion."""
 
     config: Id
     model: Digest
@@ -45,7 +45,7 @@ class RecordRating(Base, frozen=True, tag="model.rating"):
 
 
 class KeepModel(Base, frozen=True, tag="model.keep"):
-    """Keep a model and what making it again needs, whatever retention says; or no longer."""
+    """Set whether a model and the files needed to reproduce it are exempt from the retention settings."""
 
     model: Digest
     keep: bool
@@ -53,11 +53,11 @@ class KeepModel(Base, frozen=True, tag="model.keep"):
 
 
 class ReproduceModel(Base, frozen=True, tag="model.reproduce"):
-    """Queue the training of a model again, as the item `work`."""
+    """Queue a repeat of a model's training run as the work item `work`."""
 
     model: Digest
     work: WorkId
-    #: that of the first training, which its parameters may not name
+    #: The seed of the original training run, which may be missing from that run's parameters.
     seed: Natural
-    #: the new model is to be a candidate, and not only a file
+    #: Whether the new model becomes a candidate, instead of only being stored as a file.
     candidate: bool = False

@@ -1,4 +1,4 @@
-"""Commands for orphans: stored files of another cluster that this cluster does not list."""
+"""Commands for orphans: stored files that came from another cluster and are not registered in this one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class ReportOrphans(Base, frozen=True, tag="orphans.report"):
 
 
 class RegisterOrphan(Base, frozen=True, tag="orphans.register"):
-    """List a file of another cluster, with the metadata that was stored next to it."""
+    """Register a file from another cluster, with the metadata that was stored next to it."""
 
     digest: Digest
     size_bytes: Natural
@@ -28,9 +28,9 @@ class RegisterOrphan(Base, frozen=True, tag="orphans.register"):
     config: Annotated[str, Meta(max_length=64)] = ""
     name: Text = ""
     counts: Counts = {}
-    #: the model that played the games, or from which the model was trained
+    #: The model that played the games, or from which the model was trained.
     parent: Annotated[str, Meta(max_length=64)] = ""
-    #: the code version that produced the file
+    #: The code version that produced the file.
     version: Short = ""
     #: The remaining fields apply to models, and describe them as they were in the other cluster.
     status: ModelStatus = ModelStatus.CANDIDATE

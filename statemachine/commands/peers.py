@@ -11,7 +11,7 @@ from statemachine.types import Beat, Id, Natural, PeerFacts, Short
 
 
 class JoinPeer(Base, frozen=True, tag="peer.join"):
-    """Register a node process. A new boot id says that no process of the machine survived."""
+    """Register a node process. A new boot ID means that the machine rebooted, so none of its processes survived."""
 
     peer: Id
     incarnation: Natural
@@ -23,13 +23,13 @@ class JoinPeer(Base, frozen=True, tag="peer.join"):
 
 
 class RecordHeartbeats(Base, frozen=True, tag="peer.heartbeats"):
-    """Heartbeats that one voter collected. The result lists the peers whose heartbeat was refused."""
+    """Record the heartbeats that one voter collected. The result lists the nodes whose heartbeat was rejected."""
 
     beats: Annotated[tuple[Beat, ...], Meta(max_length=4096)]
 
 
 class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
-    """Another peer reached a suspect peer, so it is not dead although its heartbeats do not arrive."""
+    """Record that another node reached a suspect node, so that it is not declared dead for missing heartbeats."""
 
     peer: Id
     incarnation: Natural
@@ -37,7 +37,7 @@ class VouchForPeer(Base, frozen=True, tag="peer.vouch"):
 
 
 class LeavePeer(Base, frozen=True, tag="peer.leave"):
-    """A node leaves: it runs nothing any more. Its live jobs are lost at once."""
+    """Record that a node has shut down. Its active jobs are marked as lost immediately."""
 
     peer: Id
     incarnation: Natural
@@ -45,7 +45,7 @@ class LeavePeer(Base, frozen=True, tag="peer.leave"):
 
 
 class DrainPeer(Base, frozen=True, tag="peer.drain"):
-    """Take a peer out of placement (or back in). With a deadline its jobs are stopped then."""
+    """Exclude a node from scheduling, or include it again. If a deadline is set, its jobs are stopped at that time."""
 
     peer: Id
     drain: bool
@@ -54,7 +54,7 @@ class DrainPeer(Base, frozen=True, tag="peer.drain"):
 
 
 class DrainGpu(Base, frozen=True, tag="gpu.drain"):
-    """Take one GPU of a peer out of placement for a while (0: until it is lifted), or put it back."""
+    """Exclude one GPU from scheduling for `for_ms` (0 means indefinitely), or include it again."""
 
     peer: Id
     gpu: Id
@@ -64,7 +64,7 @@ class DrainGpu(Base, frozen=True, tag="gpu.drain"):
 
 
 class RemovePeer(Base, frozen=True, tag="peer.remove"):
-    """Forget a peer that is dead or drained; its live jobs are lost at once."""
+    """Remove a dead or drained node. Its active jobs are marked as lost immediately."""
 
     peer: Id
     reason: Short = ""

@@ -1,4 +1,4 @@
-"""Commands about tournaments and tests of two players."""
+"""Commands for match plans, which are tournaments and two-player A/B tests."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from statemachine.types import Count, Format, GauntletId, Id, MatchResult, Prior
 
 
 class StartPlan(Base, frozen=True, tag="plan.start"):
-    """Have players of a config meet: a tournament, or a test of two players. The better ones are named first."""
+    """Start a tournament or an A/B test among players of a config. List the strongest players first."""
 
     plan: GauntletId
     config: Id
     format: Format
     players: Annotated[tuple[Id, ...], Meta(min_length=2, max_length=256)]
-    #: of one match; of a sequential test at most
+    #: Number of games per match. For a sequential test, this is the maximum.
     games: Annotated[int, Meta(ge=1, le=10**6)]
-    #: of a Swiss tournament; 0 is as many as tell one winner
+    #: Number of rounds in a Swiss tournament. If 0, enough rounds are played to determine one winner.
     rounds: Annotated[int, Meta(ge=0, le=256)] = 0
-    #: the difference in Elo that a sequential test looks for, and how often it may be wrong, in thousandths
+    #: The Elo difference that a sequential test should detect, and the test's error rate in thousandths.
     elo: Annotated[int, Meta(ge=1, le=4_000)] = 35
     error_milli: Annotated[int, Meta(ge=1, le=499)] = 50
-    #: of its evaluations; None: a little below that of the config's gate
+    #: Priority of the plan's evaluation items. Default: slightly below that of the config's gating matches.
     priority: Priority | None = None
     note: Text = ""
 
 
 class RecordMeeting(Base, frozen=True, tag="plan.match"):
-    """Count games that were played elsewhere for a match of a plan, and for the ratings, once by match id."""
+    """Record externally played games for a plan's match and for the ratings. Each match ID is counted only once."""
 
     match: Id
     plan: Id
@@ -40,8 +40,11 @@ class RecordMeeting(Base, frozen=True, tag="plan.match"):
 
 
 class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
-    """A match of a plan cannot be played. The player who is at fault loses it and all others that are left; without one
-    neither gets a point."""
+    """Record that a match of a plan cannot be played.
+
+    The player at fault forfeits this match and all of its remaining matches. If no player is at fault, neither player
+    scores.
+    """
 
     plan: Id
     meeting: Id
@@ -50,11 +53,11 @@ class ForfeitMatch(Base, frozen=True, tag="plan.forfeit"):
 
 
 class EndPlan(Base, frozen=True, tag="plan.end"):
-    """Close a plan: completed, with what its games say, else cancelled or abandoned with the reason."""
+    """Finish a plan: either completed with its result, or cancelled or abandoned with a reason."""
 
     plan: Id
     status: Short
     reason: Short = ""
     winner: Annotated[str, Meta(max_length=128)] = ""
-    #: how many games a completed plan was read from
+    #: Number of games on which the result of a completed plan is based.
     games: Count = 0

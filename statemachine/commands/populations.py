@@ -1,4 +1,4 @@
-"""Commands about populations: branches that learn side by side, where the weakest goes on from the strongest."""
+"""Commands for population-based training (PBT): parallel branches whose weakest restarts from the strongest."""
 
 from __future__ import annotations
 
@@ -10,42 +10,42 @@ from statemachine.commands.base import Base
 from statemachine.commands.branches import BranchSpec
 from statemachine.types import Natural, Ref, Short, Text, Value
 
-#: a population is looked at after each such part of its machine time
+#: Number of evaluation rounds. A population is evaluated at equal intervals of its machine time budget.
 ROUNDS = 20
 
 
 class Round(Value, frozen=True):
-    """What the matches between the members said, and what followed from it."""
+    """The results of one round of matches between the members of a population, and the resulting decision."""
 
-    #: how many parts of the machine time were used by then, of `ROUNDS`
+    #: The round number: how many of the `ROUNDS` equal parts of the machine time budget had been used.
     number: Annotated[int, Meta(ge=1, le=ROUNDS)]
-    #: by member: its Elo beside the mean of all, and the standard error; empty when nobody played
+    #: Each member's Elo relative to the mean, with its standard error. Empty if no games were played.
     elo: Annotated[dict[Short, tuple[int, int]], Meta(max_length=64)] = {}
-    #: who went on from whom, and with which changes; empty when nobody did
+    #: The member that was restarted, the member that it copied, and its new settings. Empty if none was restarted.
     weakest: Short = ""
     strongest: Short = ""
     changes: Annotated[dict[Short, Text], Meta(max_length=64)] = {}
 
 
 class StartPopulation(Base, frozen=True, tag="population.start"):
-    """Start branches of one group as a population. All of them start, or none."""
+    """Atomically start the branches of one group as a population."""
 
     members: Annotated[tuple[BranchSpec, ...], Meta(min_length=2, max_length=16)]
-    #: path of a field of the config: the range in which it varies, as people write it
+    #: The path of each varied config field, mapped to its range as the user wrote it.
     vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
-    #: what all members may use together
+    #: The machine time budget of all members combined.
     machine_ms: Annotated[int, Meta(ge=1, le=2**62)]
-    #: from which all that is left to chance follows
+    #: The seed for all random choices.
     seed: Natural
 
     @property
     def population(self) -> str:
-        """Its name: that of its group, after the config that it starts from."""
+        """The population's name, in the form PARENT.GROUP."""
         return f"{self.parent}.{self.group}"
 
     @property
     def parent(self) -> str:
-        """The config that its members start from."""
+        """The config that the members are forked from."""
         return self.members[0].parent
 
     @property
@@ -54,7 +54,7 @@ class StartPopulation(Base, frozen=True, tag="population.start"):
 
 
 class EndRound(Base, frozen=True, tag="population.end-round"):
-    """Keep what a round of matches said; the weakest member goes on from the strongest if one is named."""
+    """Record the results of a round. If the round specifies a weakest member, restart it from the strongest."""
 
     population: Ref
     round: Round

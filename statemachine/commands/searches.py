@@ -1,4 +1,4 @@
-"""Commands about searches for parameters."""
+"""Commands for parameter searches."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ from statemachine.types import Dimension, Natural, Number, Ref, SearchId, Short
 
 
 class StartSearch(Base, frozen=True, tag="search.start"):
-    """Begin a search for the parameters with the lowest value (or the highest)."""
+    """Start a search for the parameters that minimize or maximize an objective value."""
 
     search: SearchId
     space: Annotated[tuple[Dimension, ...], Meta(min_length=1, max_length=64)]
-    #: the item that evaluates one candidate, without its parameters; None: values are only reported from outside
+    #: The work item that evaluates a candidate, without its parameters. If None, values are reported externally.
     evaluation: AddWork | None = None
-    #: the count or metric of its result that is the value
+    #: The name of the count or metric in the item's result that is the objective value.
     measure: Short = ""
     maximize: bool = False
-    #: candidates of a generation; 0 is the number that suits the dimensions
+    #: Number of candidates per generation. If 0, it is derived from the number of dimensions.
     population: Annotated[int, Meta(ge=0, le=1000)] = 0
-    #: further candidates, so that a generation need not wait for its slowest ones
+    #: Number of extra candidates, so that a generation does not have to wait for its slowest evaluations.
     spare: Annotated[int, Meta(ge=0, le=1000)] = 0
     generations: Annotated[int, Meta(ge=1, le=10**6)] = 100
-    #: it ends after so many generations without a better value; 0 is never
+    #: The search stops after this many generations without improvement. Use 0 for no limit.
     patience: Annotated[int, Meta(ge=0, le=10**6)] = 0
-    #: it ends when a value is as good as this; empty is never
+    #: The search stops when the objective reaches this value. Leave empty for no target.
     target: Number | Literal[""] = ""
-    #: the first standard deviation, in thousandths of a parameter's range
+    #: The initial standard deviation, in thousandths of a parameter's range.
     sigma_milli: Annotated[int, Meta(ge=1, le=1000)] = 250
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
 
 
 class BeginGeneration(Base, frozen=True, tag="search.generation"):
-    """The next candidates of a search, and what its optimizer needs to make those after them."""
+    """Record the next generation of candidates and the optimizer state needed to generate later ones."""
 
     search: Ref
     generation: Annotated[int, Meta(ge=1, le=10**6)]
-    #: values in the order of the space
+    #: Each candidate's parameter values, in the order of the search's `space`.
     candidates: Annotated[tuple[tuple[Short, ...], ...], Meta(min_length=1, max_length=2000)]
     optimizer: Annotated[str, Meta(max_length=MAX_COMMAND_BYTES)]
 
 
 class TellCandidate(Base, frozen=True, tag="search.tell"):
-    """The value of one candidate, or why it has none."""
+    """Report a candidate's objective value, or the reason that its evaluation failed."""
 
     search: Ref
     generation: Natural
     candidate: Natural
     value: Number | Literal[""] = ""
     failure: Short = ""
-    #: the work item or the worker that it comes from
+    #: The work item or worker that produced the value.
     source: Short = ""
 
 
 class EndSearch(Base, frozen=True, tag="search.end"):
-    """End a search: completed, cancelled or failed. Its open evaluations are cancelled."""
+    """Mark a search as completed, cancelled or failed. Its unfinished evaluations are cancelled."""
 
     search: Ref
     status: Short

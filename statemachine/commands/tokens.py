@@ -11,29 +11,29 @@ from statemachine.types import Count, Digest, Id, Natural, Scope, Short, TokenNa
 
 
 class CreateToken(Base, frozen=True, tag="token.create"):
-    """Create a token. The log has the sha256 of its secret, never the secret."""
+    """Create a token. The log contains only the SHA-256 digest of the secret."""
 
     name: TokenName
     scope: Scope
-    #: of the secret's text; it is 256 random bits, so a plain hash gives nothing to guess at
+    #: The digest of the secret. The secret is 256 random bits, so an unsalted hash is safe against guessing.
     sha256: Digest
-    #: the node that a `node` token speaks for
+    #: The node that a `node` token authenticates.
     peer: Annotated[str, Meta(max_length=128)] = ""
-    #: from when the command is applied; 0 is for ever
+    #: The token's lifetime from when the command is applied. If 0, the token never expires.
     expires_in_ms: Natural = 0
-    #: how many nodes a `join` token may let in; 0 is any number
+    #: Maximum number of nodes that may join with a `join` token. Use 0 for no limit.
     uses: Count = 0
 
 
 class RevokeToken(Base, frozen=True, tag="token.revoke"):
-    """End a token at once."""
+    """Revoke a token immediately."""
 
     name: TokenName
     reason: Short = ""
 
 
 class RedeemToken(Base, frozen=True, tag="token.redeem"):
-    """Exchange a use of a join token for the node token of one peer."""
+    """Exchange one use of a join token for a node token."""
 
     join: TokenName
     peer: Id

@@ -1,4 +1,4 @@
-"""Commands about the items of the queue."""
+"""Commands for work items."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import Id, Input, Natural, Needs, Params, Priority, Ref,
 
 
 class AddWork(Base, frozen=True, tag="work.add"):
-    """Queue one item under an id that its client chose. The same item again is not queued twice."""
+    """Queue a work item under a client-chosen ID. Submitting the same item again does not queue a duplicate."""
 
     work: WorkId
     work_type: Ref
@@ -21,26 +21,26 @@ class AddWork(Base, frozen=True, tag="work.add"):
     params: Params = {}
     inputs: Annotated[tuple[Input, ...], Meta(max_length=1024)] = ()
     depends_on: Annotated[tuple[Id, ...], Meta(max_length=64)] = ()
-    #: None is what its template says, or one CPU slot
+    #: Resource requirements. Default: those of the template, or one CPU slot if the template has none.
     needs: Needs | None = None
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
-    #: how long an attempt may run; 0 is the setting of its type
+    #: Maximum run time of a job. If 0, the timeout configured for the work type applies.
     timeout_ms: Natural = 0
-    #: how long it may wait before it expires; 0 is for ever
+    #: Maximum time that the item may wait before it expires. If 0, it never expires.
     ttl_ms: Natural = 0
-    #: at most one unfinished item at a time under this name
+    #: A deduplication key. At most one unfinished item can have this key at a time.
     unique: Annotated[str, Meta(max_length=128)] = ""
     gauntlet: Annotated[str, Meta(max_length=128)] = ""
     at_ms: Natural = 0
 
     @property
     def model(self) -> str:
-        """The model that it plays with or trains on; an empty text when there is none."""
+        """The digest of the model that the item plays with or trains from, or an empty string."""
         return next((i.digest for i in self.inputs if i.name in ("model", "init")), "")
 
 
 class AddWork2(AddWork, frozen=True, tag="work.add.2"):
-    """Version 2 of AddWork: the item also takes files from items it depends on, as inputs when those complete."""
+    """Version 2 of AddWork: outputs of the item's dependencies become its inputs when the dependencies complete."""
 
     takes: Annotated[tuple[Take, ...], Meta(max_length=32)] = ()
 
@@ -48,12 +48,12 @@ class AddWork2(AddWork, frozen=True, tag="work.add.2"):
 class AddWork3(AddWork, frozen=True, tag="work.add.3"):
     """Version 3 of AddWork: the item also reads a training window, which may have more files than fit in a command."""
 
-    #: the item reads the config's newest available files that together hold this many games
+    #: The item reads the config's newest available files that together contain this many games.
     window_games: Annotated[int, Meta(ge=1)] = 1
 
 
 class ClaimWork(Base, frozen=True, tag="work.claim"):
-    """Bind up to `limit` of the best pending items to a worker that runs them itself."""
+    """Assign up to `limit` of the highest-ranked pending items to an external worker."""
 
     claim: Id
     peer: Id
@@ -63,7 +63,7 @@ class ClaimWork(Base, frozen=True, tag="work.claim"):
 
 
 class PlaceWork(Base, frozen=True, tag="work.place"):
-    """Bind one pending item to a peer whose agent will run it."""
+    """Assign a pending item to a node, whose agent will run it."""
 
     work: Ref
     peer: Ref
@@ -73,14 +73,14 @@ class PlaceWork(Base, frozen=True, tag="work.place"):
 
 
 class CancelWork(Base, frozen=True, tag="work.cancel"):
-    """End an item. A running attempt is told to stop, and what it still reports is refused."""
+    """Cancel a work item. Its running job is asked to stop, and further reports from that job are rejected."""
 
     work: Ref
     reason: Short = ""
 
 
 class RetryWork(Base, frozen=True, tag="work.retry"):
-    """Give a failed, cancelled or expired item its attempts back."""
+    """Requeue a failed, cancelled or expired item, and reset its attempt count."""
 
     work: Ref
     reason: Short = ""

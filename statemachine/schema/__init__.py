@@ -1,32 +1,32 @@
-"""The schema of the replicated state: one frozen row type a table, in a file a noun.
+"""The schema of the replicated state: one frozen row type per table, and one module per resource.
 
-    table       key                row         written by
-    cluster     "cluster"          Cluster     every entry (clock), operators
-    peers       peer id            Peer        joins, heartbeats, the clock
-    work        work id            Work        clients, policies, transitions of jobs
-    jobs        work id . number   Job         desired: policies and transitions; actual: the agent with the fence
-    artifacts   sha256             Artifact    completed jobs, holders
-    models      sha256             Model       completed training, promotions
-    matches     match id           Match       completed evaluations, operators
-    standings   config a b         PairStanding sums over matches that are not void
-    gauntlets   gauntlet id        Gauntlet    gauntlet policy, completed evaluations
-    totals      config             Totals      completed jobs
-    paces       type config        Pace        completed jobs
-    plans       plan id            Plan        clients, the policy of plans
-    speeds      type jobs config device        Speed       completed jobs
-    usage       type device config Usage       ended jobs
-    settings    name               Setting     operators
-    requests    request id         Request     commands that ran under a request id
-    events      sequence number    Event       everything above
-    tokens      token name         Token       operators, joining nodes, the clock
-    voters      "voters"           Voters      consensus, with the entry that changes who votes
-    searches    search id          Search      search policy, reported values
-    derivations sha256             Derivation  completed training
-    branches    config             Branch      clients, the policy of branches
-    populations config . group     Population  clients, the policy of populations
+    table       key                      row           written by
+    cluster     "cluster"                Cluster       every entry (clock), operators
+    peers       peer id                  Peer          joins, heartbeats, the clock
+    work        work id                  Work          clients, controllers, job transitions
+    jobs        work id . number         Job           desired: controllers and transitions; actual: the job's agent
+    artifacts   sha256                   Artifact      completed jobs, holders
+    models      sha256                   Model         completed training jobs, promotions
+    matches     match id                 Match         completed evaluations, operators
+    standings   config a b               PairStanding  sums of the matches that are not voided
+    gauntlets   gauntlet id              Gauntlet      the gauntlet controller, completed evaluations
+    totals      config                   Totals        completed jobs
+    paces       type config              Pace          completed jobs
+    plans       plan id                  Plan          clients, the plan controller
+    speeds      type jobs config device  Speed         completed jobs
+    usage       type device config       Usage         finished jobs
+    settings    name                     Setting       operators
+    requests    request id               Request       commands that have a request ID
+    events      sequence number          Event         all of the above
+    tokens      token name               Token         operators, joining nodes, the clock
+    voters      "voters"                 Voters        Raft, in the entry that changes the voters
+    searches    search id                Search        the search controller, reported values
+    derivations sha256                   Derivation    completed training jobs
+    branches    config                   Branch        clients, the branch controller
+    populations config . group           Population    clients, the population-based training controller
 
-Rows hold text, integers and tuples only, are never changed in place, and contain no reference cycle
-(hence `gc=False`). Times are milliseconds of the replicated cluster clock unless the name says wall.
+Rows contain only strings, integers and tuples, are never modified in place, and have no reference cycles (hence
+`gc=False`). Times are in milliseconds on the replicated cluster clock, unless the field name contains `wall`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ from statemachine.schema.work import Work
 if not TYPE_CHECKING:  # pragma: no branch
     __getattr__ = old_names.names_of(__name__)
 
-#: of any table
+#: A row of any table.
 Row = Struct
 
 #: Table name to row type, in the order of the snapshot's sections. Append only.
@@ -86,13 +86,13 @@ TABLES: dict[str, type[Struct]] = {
     "populations": Population,
 }
 
-#: tables that came after feature level 1, and their level
+#: The feature level of each table that was added after level 1.
 TABLE_LEVELS: dict[str, int] = {
     **dict.fromkeys(("plans", "searches", "speeds", "usage"), 2),
     **dict.fromkeys(("derivations", "branches", "populations"), 3),
 }
 
-#: Table name to what a row of it is found under: a row knows its key, so nothing keeps or writes it twice.
+#: Table name to the function that computes a row's key. Keys are derived from rows, so they are not stored twice.
 KEYS: dict[str, Callable[[Any], str]] = {
     "cluster": lambda row: CLUSTER_KEY,
     "peers": attrgetter("peer"),

@@ -1,4 +1,4 @@
-"""The row of a file."""
+"""The row type for artifacts."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from msgspec import UNSET, Struct, UnsetType
 
 from statemachine.feature_levels import Since
 
-#: the kind of files with weights of a heuristic, and the name of that player
+#: The artifact kind of heuristic weight files, and the name of the heuristic player.
 HEURISTIC = "heuristic"
 
-#: a holder whose name begins so is an object store: its files are got by the nodes that carry its name as a label
+#: The prefix of holder names that denote object stores. Nodes that have the store's name as a label can access it.
 STORE = "store:"
 
 
@@ -27,9 +27,9 @@ class Artifact(Struct, frozen=True, gc=False):
     job: str = ""
     fence: int = 0
     name: str = ""
-    #: digest of the model that made it (games), or that it was trained from (models)
+    #: The digest of the model that played these games, or from which this model was trained.
     parent: str = ""
-    #: holders that sent somebody other bytes; until they have read their copy again it does not count
+    #: Holders that served corrupt data. Their copies do not count until they have been verified again.
     doubted: tuple[str, ...] = ()
-    #: the version of the project whose program made it: the digest of a packed one, else the commit of a node's files
+    #: The code version that produced the file: the digest of an uploaded version, or the commit of a node's own files.
     version: Annotated[str | UnsetType, Since(3)] = UNSET

@@ -1,4 +1,4 @@
-"""Rows of branches: ways of learning beside the config they are compared with."""
+"""Row types for branches: training experiments that fork a game config and are compared with it."""
 
 from __future__ import annotations
 
@@ -11,46 +11,46 @@ from statemachine.types import TextEnum
 
 
 class BranchStatus(TextEnum):
-    #: it plays and trains
+    #: The branch is running self-play and training.
     RUNNING = "running"
-    #: it has used its machine time
+    #: The branch has exhausted its machine time budget.
     COMPLETED = "completed"
-    #: a person ended it
+    #: An operator stopped the branch.
     CANCELLED = "cancelled"
-    #: its programs failed too often
+    #: The branch's jobs failed too often.
     FAILED = "failed"
-    #: its parent goes on with its settings, champion and games
+    #: The parent config has adopted the branch's settings, champion and games.
     TAKEN_OVER = "taken over"
 
 
 class TakenOver(Struct, frozen=True, gc=False):
-    """What taking over a branch replaced, so that it can be taken back."""
+    """The values that were replaced when a parent adopted a branch, saved so that the takeover can be undone."""
 
     at_ms: int
-    #: the former champion of the parent, and the one that took its place; empty: that stayed
+    #: The parent's previous champion, and the model that replaced it (empty if the champion did not change).
     before: str
     champion: str
-    #: by name: the text that a setting had, and its version since
+    #: For each changed setting, its previous value and its version after the takeover.
     settings: dict[str, tuple[str, int]]
-    #: of the branch
+    #: The branch's status before the takeover.
     status: BranchStatus
-    #: that champion as it was in the branch; null: it was none of its own
+    #: The champion's record as it was in the branch, or None if the branch did not produce that model.
     model: Model | None = None
 
 
 class Branch(Struct, frozen=True, gc=False):
-    """One run of a way of learning, found under its name as a config."""
+    """One run of a training experiment, keyed by its config name."""
 
     spec: BranchSpec
     status: BranchStatus
     seq: int
-    #: the last time: one that went on from another branch, or that its parent gave back, was started again
+    #: The latest start time. A branch restarts when it copies another branch or its takeover is undone.
     started_at_ms: int
-    #: what the parent had spent by then; the branch counts on from there
+    #: The parent's spending when the branch started. The branch's own spending is added to this.
     start: Spent
-    #: plays for it while it has no champion of its own; empty: nobody does
+    #: The model that the branch uses until it has its own champion. Empty if there is none.
     model: str = ""
-    #: of its models, those with a higher number were made since it went on from `model`
+    #: The branch's models with a higher number than this were produced after it restarted from `model`.
     since: int = 0
     finished_at_ms: int = 0
     reason: str = ""

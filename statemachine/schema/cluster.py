@@ -1,4 +1,4 @@
-"""The rows of the cluster as a whole: its clock and switches, settings, voters, events and answered requests."""
+"""Cluster-wide row types: the clock and flags, settings, voters, events and completed requests."""
 
 from __future__ import annotations
 
@@ -8,21 +8,21 @@ from statemachine.types import VoterInfo
 
 
 class Cluster(Struct, frozen=True, gc=False):
-    """Clock, counters and switches of the whole cluster."""
+    """The cluster-wide clock, counters and flags."""
 
     clock_ms: int = 0
     clock_term: int = 0
     clock_elapsed_ms: int = 0
     feature_level: int = 1
-    #: the last fence granted
+    #: The last fencing token that was issued.
     fence: int = 0
-    #: the last sequence number given to a row: the order in which rows came to be
+    #: The last sequence number assigned to a row. Sequence numbers record the order of creation.
     seq: int = 0
-    #: the last event's number
+    #: The sequence number of the last event.
     event_seq: int = 0
     paused: bool = False
     pause_reason: str = ""
-    #: how often operators asked all nodes to look for files to copy
+    #: The number of times that operators asked all nodes to check for files to copy.
     syncs: int = 0
 
 
@@ -37,14 +37,14 @@ class Setting(Struct, frozen=True, gc=False):
 class Request(Struct, frozen=True, gc=False):
     request: str
     expires_at_ms: int
-    #: the encoded Result
+    #: The encoded `Result`.
     result: bytes
-    #: the command that ran
+    #: The kind of the command that ran.
     kind: str
 
 
 class Event(Struct, frozen=True, gc=False):
-    """What happened, in the past tense: `kind` is a name, `key` the id of the thing."""
+    """A cluster event. `kind` is the event's name in the past tense, and `key` is the ID of the affected resource."""
 
     seq: int
     index: int
@@ -55,7 +55,7 @@ class Event(Struct, frozen=True, gc=False):
 
 
 class Voters(Struct, frozen=True, gc=False):
-    """Who votes, as of the entry at `index`; `request` asked for that change."""
+    """The voters as of the entry at `index`. `request` is the ID of the request that made the change."""
 
     index: int
     request: str

@@ -1,4 +1,4 @@
-"""The rows of what jobs have made and taken: totals, silences, speeds and machine time."""
+"""Row types for job statistics: totals, gaps in progress, speeds and machine time."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from statemachine.feature_levels import Since
 
 
 class Spent(Struct, frozen=True, gc=False):
-    """What a config has spent on learning, as `statemachine.accounting.spending` counts it."""
+    """A config's spending on its training pipeline, as computed by `statemachine.accounting.spending`."""
 
-    #: on the fastest machine, in milliseconds
+    #: Machine time in milliseconds, normalized to the fastest device.
     machine_ms: int = 0
-    #: cents an hour, times milliseconds
+    #: The cost, as the price in cents per hour multiplied by milliseconds.
     cent_ms: int = 0
 
 
 class Totals(Struct, frozen=True, gc=False):
-    """What one config has made so far: folds over completed jobs and added games, so each counts once."""
+    """A config's running totals over its completed jobs and imported games, each counted once."""
 
     config: str
     games: int = 0
@@ -29,27 +29,27 @@ class Totals(Struct, frozen=True, gc=False):
     evaluation_games: int = 0
     generations: int = 0
     promotions: int = 0
-    #: games counted when the last training was completed; below zero for a branch that may learn from those before it
+    #: The value of `games` when the last training job completed. Negative for a branch that can train on older games.
     games_at_training: int = 0
     spent: Annotated[Spent | UnsetType, Since(3)] = UNSET
-    #: of a branch: the games that its parent had learnt from at its start
+    #: For a branch, the number of games that its parent had trained on when the branch started.
     games_before: Annotated[int | UnsetType, Since(3)] = UNSET
-    #: the champion's rating at the leader's last fit; recorded only for configs that have a `target_elo`
+    #: The champion's rating at the leader's last fit. Recorded only for configs that have a `target_elo`.
     champion_elo: Annotated[int | UnsetType, Since(4)] = UNSET
 
     @property
     def new_games(self) -> int:
-        """Those that no training has learnt from."""
+        """The number of games that no training job has used yet."""
         return self.games - self.games_at_training
 
     @property
     def games_behind(self) -> int:
-        """All the games that made its champion what it is."""
+        """The number of games that contributed to the champion, including those inherited from a parent config."""
         return self.games + (self.games_before or 0)
 
 
 class Pace(Struct, frozen=True, gc=False):
-    """The longest silences of the last jobs of one kind that succeeded, oldest first."""
+    """The longest time without progress in each recent successful job of a work type and config, oldest first."""
 
     work_type: str
     config: str
@@ -57,34 +57,34 @@ class Pace(Struct, frozen=True, gc=False):
 
 
 class Speed(Struct, frozen=True, gc=False):
-    """Games an hour of the last jobs of a work type and config on one kind of device, oldest first."""
+    """The games per hour of the recent jobs of a work type and config on one device type, oldest first."""
 
     work_type: str
     config: str
-    #: the name of a GPU, `cpu`, or `worker NAME` for one that claims its items
+    #: The GPU name, `cpu`, or `worker NAME` for an external worker.
     device: str
-    #: jobs that shared the GPU
+    #: Number of jobs that shared the GPU.
     sharers: int
     games_per_hour: tuple[int, ...]
     at_ms: int
 
 
 class Usage(Struct, frozen=True, gc=False):
-    """The machine time of one work type and config, of GPUs or of CPU slots."""
+    """The GPU time or CPU slot time used by one work type and config."""
 
     work_type: str
     config: str
     on_gpu: bool
     total_ms: int
-    #: what the jobs of a while ago still count, as of `at_ms`
+    #: The exponentially decayed usage as of `at_ms`.
     recent_ms: int
-    #: games that were played in `total_ms`
+    #: Number of games played in `total_ms`.
     games: int
     at_ms: int
 
 
 def speed_key(work_type: str, config: str, device: str, sharers: int) -> str:
-    """Only a device's name has spaces."""
+    """Return the key of a `Speed` row. The device comes last, because only its name can contain spaces."""
     return f"{work_type} {sharers} {config} {device}"
 
 

@@ -1,4 +1,4 @@
-"""The row of the test of a candidate."""
+"""The row type for gauntlets, the gating matches of candidate models."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ class GauntletStatus(TextEnum):
     ACCEPTED = "accepted"
     REJECTED = "rejected"
     INCONCLUSIVE = "inconclusive"
-    #: its evaluations failed, which says nothing about the candidate
+    #: The evaluation jobs failed, so the candidate's strength is unknown.
     ABANDONED = "abandoned"
-    #: the champion changed under it; the candidate is tested anew
+    #: The champion changed during the match, so the candidate is tested again.
     SUPERSEDED = "superseded"
 
 
@@ -24,10 +24,10 @@ class Gauntlet(Struct, frozen=True, gc=False):
     status: GauntletStatus
     seq: int
     started_at_ms: int
-    #: candidate against the opponent, from the candidate's side
+    #: The results against the opponent, from the candidate's point of view.
     tally: tuple[Tally, ...] = ()
     histogram: tuple[int, ...] = ()
-    #: games against each baseline
+    #: Number of games played against each baseline.
     baseline_games: dict[str, int] = {}
     finished_at_ms: int = 0
     evidence: Evidence | None = None

@@ -1,4 +1,4 @@
-"""The row of an attempt, and the ways its state may go."""
+"""The row type for jobs, and the allowed job state transitions."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from statemachine.types import Needs, Output, TextEnum
 
 
 class Actual(TextEnum):
-    """What a job is really doing, as its agent reports it."""
+    """The actual state of a job, as reported by its agent."""
 
-    #: granted; the agent has not acted on it
+    #: The job is assigned, but the agent has not acted on it yet.
     PENDING = "pending"
-    #: inputs are being fetched, the process is being made
+    #: The agent is fetching the inputs and starting the process.
     STARTING = "starting"
-    #: the process runs
+    #: The process is running.
     RUNNING = "running"
-    #: exit 0 with a valid result
+    #: The process exited with code 0 and a valid result.
     SUCCEEDED = "succeeded"
-    #: any other end that the agent saw
+    #: The agent saw the job finish in any other way.
     FAILED = "failed"
-    #: told to stop and stopped, or handed back before it started
+    #: The job was stopped on request, or released before it started.
     STOPPED = "stopped"
-    #: its lease lapsed, or its machine rebooted; never reported by an agent
+    #: The job's lease expired or its machine rebooted. Agents never report this state.
     LOST = "lost"
 
 
@@ -36,12 +36,12 @@ class Desired(TextEnum):
 
 
 LIVE_JOB = frozenset({Actual.PENDING, Actual.STARTING, Actual.RUNNING})
-#: a job that is not over may go on to each state that stands below its own in `Actual`
+#: An active job can move to any state that is listed after its current state in `Actual`.
 JOB_TRANSITIONS = frozenset((old, new) for old, new in combinations(Actual, 2) if old in LIVE_JOB)
 
 
 class Restarts(Struct, frozen=True, gc=False):
-    """How often a job's program was started again on its node, and of what it failed the last time."""
+    """The number of times that a job's program was restarted on its node, and the most recent error."""
 
     count: int
     at_ms: int
@@ -50,7 +50,7 @@ class Restarts(Struct, frozen=True, gc=False):
 
 
 class Job(Struct, frozen=True, gc=False):
-    """One attempt on one node under a fence."""
+    """One execution of a work item on one node, protected by a fencing token."""
 
     job: str
     work: str
@@ -63,7 +63,7 @@ class Job(Struct, frozen=True, gc=False):
     actual: Actual
     granted_at_ms: int
     lease_ms: int
-    #: renewed by the peer's heartbeats (an agent's job) or by its own renewals (a claimed one)
+    #: The last lease renewal, by a node heartbeat or, for a claimed job, by the external worker.
     renewed_at_ms: int
     needs: Needs
     timeout_ms: int
@@ -75,24 +75,24 @@ class Job(Struct, frozen=True, gc=False):
     counts: dict[str, int] = {}
     total: dict[str, int] = {}
     progress_at_ms: int = 0
-    #: the longest time between two changes of its counts
+    #: The longest interval between two changes of the job's progress counts.
     silence_ms: int = 0
     metrics: dict[str, str] = {}
     outputs: tuple[Output, ...] = ()
     exit_code: int = 0
     error_class: str = ""
     error: str = ""
-    #: why placement chose this node
+    #: Why the scheduler chose this node.
     placed: str = ""
-    #: it is told to stop because it failed: the class of that failure
+    #: The error class, if the job is being stopped because of a failure.
     stop_class: str = ""
-    #: not there, not even written, while there was none: most jobs have none
+    #: Unset and not serialized until the first restart, because most jobs never restart.
     restarts: Restarts | UnsetType = UNSET
-    #: the games that it plays, where its item leaves them to the speed of the machine
+    #: The number of games to play, if the item lets the machine's speed determine it.
     games: Annotated[int | UnsetType, Since(2)] = UNSET
-    #: jobs on its GPUs when it was granted, itself included; not written while it has them alone
+    #: Number of jobs on this job's GPUs at assignment, including this job. Unset if the GPUs were not shared.
     sharers: Annotated[int | UnsetType, Since(2)] = UNSET
-    #: the digest of its project's version; not written for jobs whose files are those of the node
+    #: The digest of the job's code version. Unset if the job runs the node's own files.
     version: Annotated[str | UnsetType, Since(3)] = UNSET
 
     @property

@@ -1,4 +1,4 @@
-"""The rows of matches and of their sums."""
+"""Row types for matches and for their totals per pair of players."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import MatchResult, Tally
 
 
 class InPlan(Struct, frozen=True, gc=False):
-    """The plan that a match was played for, and which of its matches it belongs to."""
+    """The plan for which a match was played, and the pairing within that plan."""
 
     plan: str
     meeting: str
@@ -23,15 +23,15 @@ class Match(Struct, frozen=True, gc=False):
     result: MatchResult
     at_ms: int
     peer: str = ""
-    #: the gauntlet that counted it, if one did
+    #: The gauntlet that counted this match, if any.
     gauntlet: str = ""
     voided: str = ""
-    #: not written for the others
+    #: Unset for matches that are not part of a plan.
     counted: Annotated[InPlan | UnsetType, Since(2)] = UNSET
 
 
 class PairStanding(Struct, frozen=True, gc=False):
-    """The sum of all matches of two participants (a < b) in a config."""
+    """The total of all matches between two players (a < b) in a config."""
 
     config: str
     a: str
@@ -41,6 +41,6 @@ class PairStanding(Struct, frozen=True, gc=False):
     matches: int = 0
 
 
-def pair_key(config: str, one: str, other: str) -> str:
-    """Of the games of two participants, whoever is named first."""
-    return f"{config} {min(one, other)} {max(one, other)}"
+def pair_key(config: str, player: str, opponent: str) -> str:
+    """Return the key of the standing of two players, regardless of their order."""
+    return f"{config} {min(player, opponent)} {max(player, opponent)}"

@@ -1,4 +1,4 @@
-"""The rows of a model: how it stands, and where it comes from."""
+"""Row types for a model's status and provenance."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from statemachine.types import Evidence, TextEnum
 
 
 class ModelStatus(TextEnum):
-    #: trained, not judged yet
+    #: The model is trained and awaits a gating decision.
     CANDIDATE = "candidate"
-    #: plays the selfplay games of its config
+    #: The model plays the self-play games of its config.
     CHAMPION = "champion"
-    #: was champion
+    #: The model was previously the champion.
     FORMER = "former"
-    #: lost its gauntlet, or nothing could be decided within the cap
+    #: The model lost its gating match, or the match reached its game limit without a decision.
     REJECTED = "rejected"
 
 
 class FailedTests(Struct, frozen=True, gc=False):
-    """How often the tests of a candidate failed without a verdict, and why the last one did."""
+    """The number of a candidate's gating matches that failed without a decision, and the latest error."""
 
     count: int
     at_ms: int
@@ -41,64 +41,64 @@ class Model(Struct, frozen=True, gc=False):
     work: str = ""
     promoted_at_ms: int = 0
     evidence: Evidence | None = None
-    #: selfplay games counted for the config when the model was made
+    #: The config's total number of self-play games when the model was created.
     games_seen: int = 0
-    #: not written while there are none
+    #: Unset if no gating match has failed.
     failed_tests: Annotated[FailedTests | UnsetType, Since(2)] = UNSET
-    #: whether somebody keeps it, with what making it again needs
+    #: Whether the model and the files needed to reproduce it are exempt from the retention settings.
     kept: Annotated[bool | UnsetType, Since(3)] = UNSET
-    #: by its config, when it became champion
+    #: The config's spending when this model became champion.
     spent: Annotated[Spent | UnsetType, Since(3)] = UNSET
 
 
 class Source(Struct, frozen=True, gc=False):
-    """How many games of a window come from one model, or from one version of the code."""
+    """The number of games in a training window that came from one model or one code version."""
 
-    #: a digest, or the commit of files that are not packed; empty: nobody knows, or no model played
+    #: A digest, or the commit of code that was not uploaded. Empty if the source is unknown or no model played.
     name: str
     games: int
-    #: of a version: what git calls it
+    #: For a code version, its Git revision.
     commit: str = ""
 
 
 class Window(Struct, frozen=True, gc=False):
-    """The games that a training read."""
+    """A summary of the games that a training job read."""
 
     files: int
     games: int
-    #: when the first and the last of the files were made
+    #: The creation times of the oldest and the newest file.
     oldest_ms: int
     newest_ms: int
-    #: most games first; those beyond the first few are one, called `others`
+    #: Sorted by number of games, descending. All sources after the first few are combined as `others`.
     models: tuple[Source, ...]
     versions: tuple[Source, ...]
 
 
 class Cost(Struct, frozen=True, gc=False):
-    """Machine time, and what it cost."""
+    """An amount of machine time and its cost."""
 
-    #: of GPUs, or of jobs without one
+    #: GPU time, or the run time of jobs without a GPU.
     machine_ms: int = 0
-    #: cents an hour, times milliseconds
+    #: The cost, as the price in cents per hour multiplied by milliseconds.
     cent_ms: int = 0
-    #: the part of the time for which no price is known
+    #: The part of `machine_ms` for which no price is known.
     unpriced_ms: int = 0
 
 
 class Derivation(Struct, frozen=True, gc=False):
-    """Where a model comes from: what is left of its training when the item, its jobs and the games are deleted."""
+    """A model's provenance, which is retained after its training item, jobs and games have been deleted."""
 
-    #: the sha256 of the model
+    #: The SHA-256 digest of the model.
     digest: str
     template: str
-    #: as its program got them, long ones cut
+    #: The parameters passed to the training program, with long values truncated.
     params: dict[str, str]
-    #: the version of the code, as an artifact names it, and what git calls that
+    #: The code version, in the form of `Artifact.version`, and its Git revision.
     version: str
     commit: str
     node: str
-    #: the name of its GPU, or `cpu`
+    #: The name of the GPU used for training, or `cpu`.
     device: str
-    #: of all attempts, and of the steps before the training
+    #: The cost of all attempts, including the preprocessing stages.
     cost: Cost
     window: Window | None = None

@@ -1,4 +1,4 @@
-"""The row of a node."""
+"""The row type for nodes."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from msgspec import UNSET, Struct, UnsetType
 from statemachine.feature_levels import Since
 from statemachine.types import GpuDrain, MachineLoad, PeerFacts, TextEnum
 
-#: the role of a peer that is a host without an agent
+#: The role of an SSH host, which has no agent of its own.
 SSH = "ssh"
-#: how a node begins to say that it takes no work in these hours, which is as it should be
+#: The prefix of `not_ready` during the hours reserved for the machine's owner, which is not a fault.
 OWNED = "its owner has it"
-#: how `not_ready` begins on a node that has a preemption notice
+#: The prefix of `not_ready` on a node that has a preemption notice.
 PREEMPTED = "its provider takes this machine away"
 
 
 class PeerStatus(TextEnum):
-    #: heard within the suspect time
+    #: The node sent a heartbeat within `suspect_after_ms`.
     ALIVE = "alive"
-    #: silent for the suspect time: gets no new work, keeps what it runs
+    #: No heartbeat for `suspect_after_ms`. The node gets no new jobs but keeps its running jobs.
     SUSPECT = "suspect"
-    #: silent for the dead time: its jobs are lost as their leases lapse
+    #: No heartbeat for `dead_after_ms`. The node's jobs are lost when their leases expire.
     DEAD = "dead"
 
 
@@ -36,34 +36,35 @@ class Peer(Struct, frozen=True, gc=False):
     status: PeerStatus
     joined_at_ms: int
     heard_at_ms: int
-    #: the last sign of life that another peer saw for it; it keeps a suspect from death, no lease
+    #: When another node last reached this node. This keeps a suspect node from being declared dead, but renews no
+    #: lease.
     vouched_at_ms: int = 0
     draining: bool = False
     drain_reason: str = ""
     drain_deadline_ms: int = 0
-    #: attempts that ended badly here, and when the count was last halved
+    #: The number of failed jobs on this node, and when that count was last halved.
     failures: int = 0
     failures_at_ms: int = 0
     wall_joined_at_ms: int = 0
     gpu_drains: tuple[GpuDrain, ...] = ()
-    #: times it came back from silence, fading like failures, and when it last did
+    #: The number of times that the node recovered after missing heartbeats (decays like `failures`), and the last time.
     flaps: int = 0
     flaps_at_ms: int = 0
-    #: it gets no new work before this, and why
+    #: The end of the node's quarantine, during which it gets no new jobs, and the reason for it.
     held_until_ms: int = 0
     held_reason: str = ""
-    #: why it said goodbye; empty while it is expected
+    #: The reason that the node gave for leaving. Empty while the node is expected to be running.
     left: str = ""
     load: Annotated[MachineLoad | UnsetType, Since(2)] = UNSET
     programs: Annotated[dict[str, str] | UnsetType, Since(3)] = UNSET
     #: GPUs that running programs have left idle for `timing.gpu_idle_ms`
     idle_gpus: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
-    #: when its last drain began
+    #: When the node's latest drain started.
     drained_at_ms: Annotated[int | UnsetType, Since(4)] = UNSET
-    #: the number of kept files of other clusters, by holder: this node, and the bucket that it audits
+    #: The number of orphaned files from other clusters, by holder: this node, and the bucket that it audits.
     orphans: Annotated[dict[str, int] | UnsetType, Since(4)] = UNSET
 
     @property
     def lacking(self) -> dict[str, str]:
-        """Templates and versions of projects that cannot run there, each with the reason."""
-        return {name: why for name, why in (self.programs or {}).items() if why}
+        """The templates and code versions that cannot run on this node, each with the reason."""
+        return {name: reason for name, reason in (self.programs or {}).items() if reason}

@@ -1,4 +1,4 @@
-"""The row of a tournament or a test of two players."""
+"""The row type for match plans, which are tournaments and two-player A/B tests."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from statemachine.types import TextEnum
 
 class PlanStatus(TextEnum):
     RUNNING = "running"
-    #: its games have told who is best
+    #: The games have determined the result.
     COMPLETED = "completed"
     CANCELLED = "cancelled"
-    #: too few of its matches could be played
+    #: Too few of the plan's matches could be played.
     ABANDONED = "abandoned"
 
 
 class Forfeit(Struct, frozen=True, gc=False):
-    """A match that could not be played. `player` is at fault and plays no more; empty: nobody knows who is."""
+    """A match that could not be played. `player` is at fault and is withdrawn, or is empty if the fault is unknown."""
 
     meeting: str
     player: str
@@ -26,7 +26,7 @@ class Forfeit(Struct, frozen=True, gc=False):
 
 
 class Plan(Struct, frozen=True, gc=False):
-    """A plan of matches. Its bracket, table and verdict follow from this row and the counted matches."""
+    """A plan of matches. Its bracket, standings and result are derived from this row and the recorded matches."""
 
     spec: StartPlan
     status: PlanStatus

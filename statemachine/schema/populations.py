@@ -1,4 +1,4 @@
-"""The row of a population."""
+"""The row type for population-based training."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from msgspec import Struct
 
 from statemachine.commands.populations import ROUNDS, Round, StartPopulation
 
-#: between the names of a population and of its round, in that of the round's plan of matches
+#: The separator between the population name and the round number in the name of a round's match plan.
 ROUND = "-round-"
 
 
 class Population(Struct, frozen=True, gc=False):
-    """What its members began with, and its history. How far they are is in their own rows."""
+    """A population's initial specification and its completed rounds. Each member's progress is in its `Branch` row."""
 
     spec: StartPopulation
     rounds: tuple[Round, ...] = ()
 
     def plan(self, number: int) -> str:
-        """The name of the matches of a round."""
+        """Return the name of a round's match plan."""
         return f"{self.spec.population}{ROUND}{number}"
 
     @property
     def is_over(self) -> bool:
-        """Whether it was looked at for the last time."""
+        """Whether the final round has been completed."""
         return bool(self.rounds) and self.rounds[-1].number == ROUNDS

@@ -1,4 +1,4 @@
-"""The row of a search for parameters."""
+"""The row type for parameter searches."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from statemachine.types import TextEnum
 
 class SearchStatus(TextEnum):
     RUNNING = "running"
-    #: its budget, its target or its optimizer ended it
+    #: The search exhausted its budget, reached its target, or was stopped by its optimizer.
     COMPLETED = "completed"
     CANCELLED = "cancelled"
-    #: most evaluations of a generation failed, or its optimizer did
+    #: Most evaluations of a generation failed, or the optimizer failed.
     FAILED = "failed"
 
 
 class Found(Struct, frozen=True, gc=False):
-    """The best candidate of a search so far, and where its value comes from."""
+    """The best candidate of a search so far, and the source of its objective value."""
 
     value: str
     candidate: tuple[str, ...]
@@ -31,17 +31,17 @@ class Search(Struct, frozen=True, gc=False):
     status: SearchStatus
     seq: int
     started_at_ms: int
-    #: the present generation, from 1; 0 before its candidates are known
+    #: The current generation, starting at 1. It is 0 until the first candidates are generated.
     generation: int = 0
-    #: the present candidates: their parameters in the order of the space
+    #: The parameter values of each current candidate, in the order of the search's `space`.
     candidates: tuple[tuple[str, ...], ...] = ()
-    #: their values; empty while unknown, `failed` when there will be none
+    #: Each candidate's objective value: empty while pending, or `failed` if the evaluation failed.
     values: tuple[str, ...] = ()
-    #: what the optimizer continues from
+    #: The serialized optimizer state.
     optimizer: str = ""
     evaluations: int = 0
     failures: int = 0
     best: Found | None = None
     finished_at_ms: int = 0
-    #: why it ended, or how the last evaluation failed
+    #: Why the search finished, or the error of the last failed evaluation.
     reason: str = ""

@@ -1,4 +1,4 @@
-"""The row of an API token."""
+"""The row type for API tokens."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from statemachine.types import Scope
 
 
 class Token(Struct, frozen=True, gc=False):
-    """An API token. The state has only the sha256 of its secret."""
+    """An API token. The state contains only the SHA-256 digest of its secret."""
 
     name: str
     scope: Scope
     sha256: str
     created_at_ms: int
     expires_at_ms: int = 0
-    #: the node that a `node` token speaks for
+    #: The node that a `node` token authenticates.
     peer: str = ""
-    #: the join token it was bought with
+    #: The join token that was exchanged for this token.
     bought_with: str = ""
-    #: nodes that a `join` token may let in (0: any number), and has let in
+    #: The maximum number of uses of a `join` token (0 for no limit), and the number of uses so far.
     uses: int = 0
     used: int = 0
-    #: why it is over; empty while it is good
+    #: Why the token is no longer valid. Empty while it is valid.
     ended: str = ""
     ended_at_ms: int = 0

@@ -1,4 +1,4 @@
-"""The row of an item of the queue, and the ways its status may go."""
+"""The row type for work items, and the allowed status transitions."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from statemachine.types import Take, TextEnum
 
 
 class WorkStatus(TextEnum):
-    #: in the queue, perhaps not ready yet (backoff, dependencies)
+    #: The item is queued, but may still be waiting for a retry delay or for dependencies.
     PENDING = "pending"
-    #: bound to a job that has not started
+    #: The item is assigned to a job that has not started.
     CLAIMED = "claimed"
-    #: its job runs
+    #: The item's job is running.
     RUNNING = "running"
-    #: its job's result was counted; final
+    #: The result of the item's job has been recorded. This status is final.
     COMPLETED = "completed"
-    #: out of attempts, or failed on too many nodes
+    #: The item exhausted its attempts or failed on too many nodes.
     FAILED = "failed"
-    #: ended by a person or a policy
+    #: A user or a controller cancelled the item.
     CANCELLED = "cancelled"
-    #: waited longer than its time to live
+    #: The item waited longer than its time to live.
     EXPIRED = "expired"
 
 
@@ -53,17 +53,17 @@ OPEN_WORK = LIVE_WORK | {WorkStatus.PENDING}
 
 
 class Reproduces(Struct, frozen=True, gc=False):
-    """What an item that makes a model again does otherwise than others of its config."""
+    """The settings that distinguish an item that reproduces a model from the config's other training items."""
 
     model: str
-    #: the version of its project that it runs, in place of the selected one; empty: the files of the node
+    #: The code version to run instead of the selected version. If empty, the node's own files are used.
     version: str
-    #: whether the new model is a candidate of its config, or only a file
+    #: Whether the new model becomes a candidate of its config, instead of only being stored as a file.
     candidate: bool
 
 
 class Work(Struct, frozen=True, gc=False):
-    """A work item: what was asked for (`spec`) and where it stands."""
+    """A work item: the request (`spec`) and its current status."""
 
     spec: AddWork
     status: WorkStatus
@@ -71,34 +71,34 @@ class Work(Struct, frozen=True, gc=False):
     created_at_ms: int
     ready_at_ms: int
     expires_at_ms: int = 0
-    #: attempts that really started
+    #: Number of jobs that actually started.
     attempts: int = 0
-    #: bindings to a node, started or not; numbers the jobs
+    #: Number of assignments to a node, whether or not the job started. It is used to number the jobs.
     grants: int = 0
-    #: bindings when an operator's retry gave it a new start
+    #: The value of `grants` when an operator last retried the item.
     grants_before: int = 0
-    #: the live job, or the one that completed it
+    #: The active job, or the job that completed the item.
     job: str = ""
     finished_at_ms: int = 0
-    #: the sentence of the last thing that went wrong, or why it ended
+    #: The most recent error message, or the reason that the item finished.
     reason: str = ""
     error_class: str = ""
-    #: peers whose attempts failed, in order
+    #: The nodes on which the item's jobs failed, in order.
     failed_on: tuple[str, ...] = ()
     counts: dict[str, int] = {}
     metrics: dict[str, str] = {}
-    #: files of other items that become inputs when those complete; not there where it takes none
+    #: Outputs of other items that become inputs when those items complete. Unset if there are none.
     takes: Annotated[tuple[Take, ...] | UnsetType, Since(2)] = UNSET
-    #: files beside its inputs that are kept with it, because somebody keeps the model that it made; empty: nobody does
+    #: Files that are retained in addition to the inputs because the item's model is kept. Empty if it is not kept.
     kept: Annotated[tuple[str, ...] | UnsetType, Since(3)] = UNSET
-    #: it makes a model again
+    #: Set if the item reproduces a model.
     reproduces: Annotated[Reproduces | UnsetType, Since(3)] = UNSET
-    #: the digests of the games files that it reads in addition to `spec.inputs`, oldest first; see `work.window`
+    #: The digests of the games files that the item reads in addition to `spec.inputs`, oldest first. See `work.window`.
     window: Annotated[tuple[str, ...] | UnsetType, Since(4)] = UNSET
 
     @property
     def reads(self) -> tuple[str, ...]:
-        """The digests of all its inputs."""
+        """The digests of all of the item's inputs."""
         return (*(self.window or ()), *(file.digest for file in self.spec.inputs))
 
     @property

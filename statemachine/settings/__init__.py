@@ -1,4 +1,4 @@
-"""The types of cluster settings, and their encoding. The names of `cluster` are part of the client's interface."""
+"""The types of cluster settings and their encoding. The names exported from `cluster` are part of the client API."""
 
 from statemachine.settings.cluster import (
     Artifacts,

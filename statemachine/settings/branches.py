@@ -1,7 +1,7 @@
-"""The settings of a branch: those of its parent config as they are now, but for what the branch names.
+"""Computes a branch's settings: the current settings of its parent config, with the branch's changes applied.
 
-A change is the path of a field, such as training.stage.params.learning_rate, with its new value as JSON. A list of
-named things, such as `steps`, is entered by the name of one.
+A change consists of a field path, such as training.stage.params.learning_rate, and the new value as JSON. In a list of
+named elements, such as `steps`, the path selects an element by its name.
 """
 
 from __future__ import annotations
@@ -15,84 +15,87 @@ from msgspec.structs import replace
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig, Stage
 
-#: the parameter that tells the programs of a branch which config they play; it stands for `{config}` in templates
+#: The parameter that gives a branch's programs the config to play. It is substituted for `{config}` in templates.
 CONFIG = "config"
-#: what follows from a schedule unless it is named: the parameter, and the field of the schedule
+#: The path of the `steps` parameter, and the schedule field that determines it unless a branch sets it explicitly.
 STEPS, STEPS_SCHEDULE = "training.stage.params.steps", "steps_per_thousand_games"
-#: a change below it makes other first models, so that a branch cannot go on from its parent's champion
+#: Changes under this path alter the initial model, so the branch cannot start from its parent's champion.
 INITIAL = "initial."
 
 
 def changed(config: str, changes: Mapping[str, str]) -> str:
-    """The text of a config with some fields changed. Raises ValueError with a sentence when one cannot be."""
+    """Return a config's JSON text with the changes applied. Raises ValueError if a change is invalid."""
     try:
         return _changed(config, changes)
     except RecursionError as error:
-        # The same refusal as from `settings_of` on a replica that has enough stack left to decode the change.
-        raise ValueError(f"setting config/branch: it is nested more than {settings_codec.MAX_DEPTH} deep") from error
+        # Match the error that `settings_of` raises on a replica that has enough stack left to decode the change.
+        message = f"setting config/branch: the value is nested more than {settings_codec.MAX_DEPTH} levels deep"
+        raise ValueError(message) from error
 
 
 def _changed(config: str, changes: Mapping[str, str]) -> str:
     value = msgspec.json.decode(config)
     for path, text in changes.items():
         *steps, last = path.split(".")
-        place = value
+        container = value
         for step in steps:
-            place = _inside(place, step)
-        if not isinstance(place, dict):
-            raise ValueError(f"a config has no field {path!r}")
-        place[last] = msgspec.json.decode(text)
-    # What is named wins over what follows from the number of games.
+            container = _inside(container, step)
+        if not isinstance(container, dict):
+            raise ValueError(f"unknown config field {path!r}")
+        container[last] = msgspec.json.decode(text)
+    # Explicit changes take precedence over values that are scheduled by the number of games.
     for stage in ("selfplay", "training"):
         prefix = f"{stage}.stage.params."
-        named = {path.removeprefix(prefix) for path in changes if path.startswith(prefix)}
+        overridden = {path.removeprefix(prefix) for path in changes if path.startswith(prefix)}
         for params in value[stage].get("params_by_games", {}).values():
-            for name in named & params.keys():
+            for name in overridden & params.keys():
                 del params[name]
     if STEPS in changes and f"training.{STEPS_SCHEDULE}" not in changes:
         value["training"].pop(STEPS_SCHEDULE, None)
     return msgspec.json.encode(value, order="sorted").decode()
 
 
-def _inside(place: Any, step: str) -> Any:
-    if isinstance(place, list):
-        return next((one for one in place if isinstance(one, dict) and one.get("name") == step), None)
-    return place.setdefault(step, {}) if isinstance(place, dict) else None
+def _inside(container: Any, step: str) -> Any:
+    if isinstance(container, list):
+        return next(
+            (element for element in container if isinstance(element, dict) and element.get("name") == step), None
+        )
+    return container.setdefault(step, {}) if isinstance(container, dict) else None
 
 
 def settings_of(parent: str, config: str, changes: Mapping[str, str]) -> GameConfig:
-    """The settings of a branch of the config `parent`, whose text is `config`.
+    """Return the settings of a branch of the config `parent`, whose JSON text is `config`.
 
-    Raises ValueError with a sentence when the changes do not fit.
+    Raises ValueError if the changes are invalid for that config.
     """
-    found = settings_codec.decode("config/branch", changed(config, changes))
-    assert isinstance(found, GameConfig)
-    return _playing(found, parent)
+    settings = settings_codec.decode("config/branch", changed(config, changes))
+    assert isinstance(settings, GameConfig)
+    return _playing(settings, parent)
 
 
 def unfit(parent: str, config: str) -> GameConfig:
-    """The settings of a branch whose changes do not fit the parent's present ones: it does nothing."""
+    """Return disabled settings for a branch whose changes are invalid for the parent's current settings."""
     return replace(settings_of(parent, config, {}), enabled=False)
 
 
 def makes_other_models(changes: Iterable[str]) -> bool:
-    """Whether the nets of a branch have another shape, as far as the paths of its changes tell."""
+    """Return whether the changed paths indicate that a branch's models have a different architecture."""
     return any(path.startswith(INITIAL) for path in changes)
 
 
 def _playing(config: GameConfig, key: str) -> GameConfig:
-    """The settings with a word for the programs that they play the game of another config."""
+    """Return the settings with a parameter in every stage that tells its program to play the game of config `key`."""
 
-    def told(stage: Stage) -> Stage:
+    def with_param(stage: Stage) -> Stage:
         return replace(stage, params={CONFIG: key, **stage.params})
 
     return replace(
         config,
-        initial=told(config.initial),
-        selfplay=replace(config.selfplay, stage=told(config.selfplay.stage)),
-        steps=tuple(replace(step, stage=told(step.stage)) for step in config.steps),
-        training=replace(config.training, stage=told(config.training.stage)),
-        gate=replace(config.gate, stage=told(config.gate.stage)),
-        show=config.show and told(config.show),
-        play=config.play and told(config.play),
+        initial=with_param(config.initial),
+        selfplay=replace(config.selfplay, stage=with_param(config.selfplay.stage)),
+        steps=tuple(replace(step, stage=with_param(step.stage)) for step in config.steps),
+        training=replace(config.training, stage=with_param(config.training.stage)),
+        gate=replace(config.gate, stage=with_param(config.gate.stage)),
+        show=config.show and with_param(config.show),
+        play=config.play and with_param(config.play),
     )

@@ -1,28 +1,28 @@
-"""Cluster settings: typed values that are stored in the log and changed by a command.
+"""Cluster settings: typed values that are stored in the replicated state and changed by a command.
 
-A setting is named by its group, or by group/key. Its value is JSON text, which is checked when it is written.
+A setting's name is GROUP or GROUP/KEY. Its value is JSON text, which is validated when it is written.
 
     timing             liveness, leases, retries
-    limits             bounds on rows
-    retention          how long finished rows stay
-    schedule           what part of the machines each kind of work may claim
+    limits             limits on the number of rows
+    retention          how long finished rows are retained
+    schedule           each work type's share of the machines
     artifacts          how files are copied between nodes
-    config/KEY         one game config: its selfplay, training and evaluation, in `statemachine.settings.game_configs`
+    config/KEY         one game config: its self-play, training and evaluation, in `statemachine.settings.game_configs`
     template/NAME      how an agent starts the program of a work item, in `statemachine.settings.templates`
     project/NAME       the uploaded code versions of a project, in `statemachine.settings.projects`
     host/NAME          a machine with only an SSH server, and the node that runs jobs on it
     controller/NAME    whether a controller runs
-    machine/NAME       a machine that has a node or shall have one: how it is reached, what it has, who rents it out
-    autoscaling        when the leader rents machines, and when it gives them back
-    rentals            what rented machines cost, and which of them the log does not know; autoscaling writes it
+    machine/NAME       an inventory entry: a machine's address, hardware and provider
+    autoscaling        when the leader rents and terminates machines
+    rentals            the cost of rented machines, including any not in the inventory; written by the autoscaler
 
-A field that was added after feature level 1 has a default and names its level:
+A field that was added after feature level 1 has a default and is annotated with its level:
 
     restart: Annotated[Restart, Since(2)] = Restart()
 
-A cluster below that level refuses values with that field, as a release without it does. What a release refuses in a
-value, and the defaults of its fields, never change: a wider bound or one more word is a new field as well. What new
-clusters begin with may change, in `ringrift_cluster.config.settings_profiles`.
+A cluster below that level rejects values that contain the field, just as an older release does. The validation rules
+and defaults of a released field never change, so a wider range or an additional enum value also needs a new field. The
+initial settings of new clusters may change; see `ringrift_cluster.config.settings_profiles`.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ Span = Annotated[int, Meta(ge=1, le=10**12)]
 
 
 class Timing(Struct, frozen=True, forbid_unknown_fields=True):
-    """Spans in milliseconds of the cluster clock."""
+    """Timeouts and intervals, in milliseconds on the cluster clock."""
 
     heartbeat_ms: Span = 15_000
     suspect_after_ms: Span = 45_000
     dead_after_ms: Span = 180_000
-    #: lease by work type; `default` for the others
+    #: Lease duration by work type. `default` applies to unlisted types.
     lease_ms: dict[Short, Span] = field(default_factory=lambda: {"default": 300_000, "training": 900_000})
-    #: an attempt that never starts goes back to the queue after this
+    #: A work item is requeued if its job has not started within this time.
     start_within_ms: Span = 300_000
-    #: how long an attempt may run, by work type
+    #: Maximum run time of a job, by work type.
     timeout_ms: dict[Short, Span] = field(
         default_factory=lambda: {
             "default": 5_400_000,
@@ -56,26 +56,26 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
             "evaluation": 3_600_000,
         }
     )
-    #: first retry delay; doubles with each attempt up to the cap
+    #: The first retry delay. It doubles with each attempt, up to `backoff_cap_ms`.
     backoff_ms: Span = 10_000
     backoff_cap_ms: Span = 600_000
-    #: a retry waits up to this much longer, in per cent, so that what failed together does not come back together
+    #: Maximum extra retry delay in percent, so that items that failed together are not retried together.
     backoff_jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 0
-    #: SIGTERM to SIGKILL
+    #: Time between SIGTERM and SIGKILL.
     grace_ms: Span = 60_000
-    #: a peer's counts of failures and returns halve in this time
+    #: Half-life of a node's failure and flap counts.
     failure_half_life_ms: Span = 1_800_000
-    #: a GPU that its node suspects is drained for this long
+    #: How long a GPU is drained after its node reports it as suspect.
     gpu_suspect_ms: Span = 3_600_000
-    #: selfplay is stopped for a training that has waited this long for a GPU; 0 is never
+    #: Self-play is preempted for a training item that has waited this long for a GPU. Use 0 to disable preemption.
     yield_after_ms: Natural = 600_000
-    #: no job hangs before it was silent for this long, whatever its kind is used to
+    #: Minimum time without progress before a job is considered hung, regardless of how similar jobs behave.
     hung_floor_ms: Span = 900_000
-    #: items that wait this long while none of their kind runs raise an alarm
+    #: An alert is raised if items wait this long while no item of their type is running.
     alarm_after_ms: Span = 300_000
-    #: how often the checkpoint of a running job is copied to another node; 0 is never
+    #: Interval at which a running job's checkpoint is copied to another node. Use 0 to disable copying.
     checkpoint_ms: Annotated[Natural, Since(4)] = 300_000
-    #: a GPU that running programs leave idle for this long raises an alarm; 0 is never
+    #: An alert is raised if running jobs leave a GPU idle for this long. Use 0 to disable the alert.
     gpu_idle_ms: Annotated[Natural, Since(4)] = 900_000
 
     def lease(self, work_type: str) -> int:
@@ -86,102 +86,102 @@ class Timing(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Limits(Struct, frozen=True, forbid_unknown_fields=True):
-    #: pending items of one (type, config)
+    #: Maximum number of pending items per (work type, config) pair.
     pending_per_class: Span = 1_000
-    #: live jobs on one peer, whatever its slots say
+    #: Maximum number of active jobs on one node, regardless of its slots.
     jobs_per_peer: Span = 512
-    #: live jobs that share one GPU, whatever its memory says
+    #: Maximum number of active jobs that share one GPU, regardless of its memory.
     jobs_per_gpu: Span = 16
     events: Span = 10_000
     peers: Span = 10_000
     requests: Span = 1_000_000
     tokens: Span = 20_000
-    #: a peer on which so many attempts failed lately is held back for a while
+    #: Number of recent job failures after which a node is temporarily quarantined.
     failures_before_hold: Span = 10
-    #: a peer that came back from silence so often lately is held back for a while
+    #: Number of recent recoveries from missed heartbeats after which a node is temporarily quarantined.
     flaps_before_hold: Span = 5
-    #: an item that failed on this many different peers is a dead letter, whatever attempts are left
+    #: An item fails permanently after failing on this many different nodes, even if it has attempts left.
     poisoned_after_peers: Span = 3
 
 
 class Retention(Struct, frozen=True, forbid_unknown_fields=True):
-    #: finished work and its jobs; until then repeats of their commands are recognised
+    #: How long finished work items and their jobs are retained. Duplicate commands are recognized during this time.
     work_ms: Span = 7 * 86_400_000
     dead_peer_ms: Span = 86_400_000
-    #: revoked and expired tokens; until then their use is refused with the reason
+    #: How long revoked and expired tokens are retained. During this time, their use is rejected with the reason.
     token_ms: Span = 7 * 86_400_000
-    #: selfplay files kept beyond the training window, in windows
+    #: The amount of self-play data that is retained, as a multiple of the training window.
     window_multiple: Annotated[int, Meta(ge=1, le=1000)] = 3
-    #: former champions of a config whose files are kept, the latest of them: a rollback goes back to one of these
+    #: Number of most recent former champions per config whose files are retained, and so are available for a rollback.
     former_models: Annotated[int, Meta(ge=1, le=10_000)] = 20
-    #: rejected models of a config whose files are kept, the latest of them
+    #: Number of most recent rejected models per config whose files are retained.
     rejected_models: Annotated[int, Meta(ge=0, le=10_000)] = 10
 
 
 class Artifacts(Struct, frozen=True, forbid_unknown_fields=True):
-    """How files are spread over the nodes and kept whole."""
+    """Settings for replicating files across nodes and verifying their integrity."""
 
-    #: copies on storage nodes, by kind of file; `default` for the others
+    #: Number of copies on storage nodes, by file kind. `default` applies to unlisted kinds.
     copies: dict[Short, Annotated[int, Meta(ge=0, le=16)]] = field(default_factory=lambda: {"default": 1, "model": 2})
-    #: nodes with this label are the storage nodes; while no node has it, the voters are
+    #: The label that designates storage nodes. If no node has this label, the voters are the storage nodes.
     storage_label: Short = "storage"
-    #: files that one node copies or sends between two looks at the rows
+    #: Maximum number of files that a node fetches or sends before it checks the cluster state again.
     files_per_job: Annotated[int, Meta(ge=1, le=10_000)] = 50
-    #: how often a node looks whether it should copy something
+    #: Interval at which a node checks whether it needs to copy files.
     collect_ms: Span = 60_000
-    #: how old a node's list of its own directory may be before it is read again
+    #: Maximum age of a node's cached listing of its artifact directory.
     manifest_age_ms: Span = 300_000
-    #: a copy that its target has not fetched in this time is sent to it by a holder
+    #: If a target has not fetched a file within this time, a holder pushes the file to it.
     push_after_ms: Natural = 30_000
-    #: whole copies of one file that a holder sends while others hold it too or are about to
+    #: Maximum number of full copies of a file that one holder sends while other nodes have or are receiving the file.
     copies_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 3
-    #: files that a holder sends at a time
+    #: Maximum number of files that a holder sends concurrently.
     uploads_per_holder: Annotated[int, Meta(ge=1, le=10_000)] = 16
-    #: every stored file is read and compared with its digest once in this time
+    #: Interval at which every stored file is verified against its digest.
     scrub_ms: Span = 7 * 86_400_000
-    #: what is in an object store is compared with the rows once in this time
+    #: Interval at which the contents of an object store are compared with the cluster state.
     store_audit_ms: Span = 86_400_000
 
     def wanted(self, kind: str) -> int:
-        """How many storage nodes should hold a file of this kind."""
-        found = self.copies.get(kind)
-        return self.copies.get("default", 1) if found is None else found
+        """Return the number of storage nodes that should hold a file of this kind."""
+        count = self.copies.get(kind)
+        return self.copies.get("default", 1) if count is None else count
 
 
 class Schedule(Struct, frozen=True, forbid_unknown_fields=True):
-    """How the machines are divided among kinds of work."""
+    """How machine time is divided among work types."""
 
-    #: by work type, in any unit; `default` is what each type that is not named has
+    #: Relative weights by work type. `default` is the weight of each unlisted type.
     shares: dict[Short, Annotated[int, Meta(ge=1, le=1_000_000)]] = field(
         default_factory=lambda: {"selfplay": 60, "training": 25, "evaluation": 15, "default": 15}
     )
 
     def share(self, work_type: str) -> int:
-        """The part that a type may claim while others wait."""
+        """Return the weight that determines a work type's share while other types are waiting."""
         return self.shares.get(work_type) or self.shares.get("default", 15)
 
 
 class Host(Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine that has only an SSH server. It is a peer of the setting's name; its gateway's agent speaks for it."""
+    """A machine that has only an SSH server. It appears as a node named after the setting, managed by its gateway."""
 
-    #: the node that reaches it
+    #: The node that connects to this host.
     gateway: Id
     address: Annotated[str, Meta(min_length=1, max_length=256)]
     user: Annotated[str, Meta(min_length=1, max_length=64)]
     port: Annotated[int, Meta(ge=1, le=65_535)] = 22
-    #: its public key, as in "ssh-ed25519 AAAA..."; empty: the gateway's known-hosts file has it
+    #: The host's public key, as in "ssh-ed25519 AAAA...". If empty, the gateway's known_hosts file is used.
     host_key: Text = ""
-    #: the private key's file on the gateway; empty is the gateway's own setting
+    #: The path of the private key on the gateway. If empty, the key from the gateway's configuration is used.
     key_file: Short = ""
-    #: CPU slots offered; None is one for each core that it has
+    #: Number of CPU slots to offer. Default: one per core.
     slots: Annotated[int, Meta(ge=0, le=1024)] | None = None
-    #: beside `ssh`, which every such peer has
+    #: Labels in addition to `ssh`, which every SSH host has.
     labels: Annotated[tuple[Short, ...], Meta(max_length=31)] = ()
-    #: its Python, 3.8 or newer
+    #: The Python interpreter on the host, version 3.8 or newer.
     python: Annotated[str, Meta(min_length=1, max_length=256)] = "python3"
-    #: where jobs and inputs lie on it; a folder of this cluster is made there
+    #: The directory for jobs and inputs on the host. A subdirectory is created for this cluster.
     root: Annotated[str, Meta(min_length=1, max_length=256)] = "~/.ringrift"
-    #: false: it says goodbye, its jobs are stopped with their grace
+    #: If false, the host leaves the cluster and its jobs are stopped gracefully.
     enabled: bool = True
 
 
@@ -190,114 +190,115 @@ class Controller(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Rented(Struct, frozen=True, forbid_unknown_fields=True):
-    """What autoscaling knows of a machine that it rents."""
+    """The autoscaler's record of a machine that it rents."""
 
-    #: the provider's name for this kind of machine
+    #: The provider's name for the machine type.
     type: Short
-    #: what it costs in an hour, rounded up
+    #: The hourly price in cents, rounded up.
     cents: Natural = 0
-    #: on the cluster clock: when it was decided to rent it
+    #: When the autoscaler decided to rent the machine, on the cluster clock.
     since_ms: Natural = 0
-    #: why it is given back; empty while it is wanted
+    #: Why the machine is being terminated. Empty while it is still needed.
     ending: Text = ""
 
 
 class Machine(Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine that has a node or shall have one. Its name is the node's id."""
+    """An inventory entry for a machine that runs or should run a node. The entry's name is the node ID."""
 
-    #: where its SSH server is; empty: nobody logs in there
+    #: The address of the machine's SSH server. Empty if the machine is not accessed over SSH.
     address: Short = ""
     port: Annotated[int, Meta(ge=1, le=65_535)] = 22
-    #: another address of it, such as the one in a VPN, for when the first does not answer
+    #: A fallback address, such as a VPN address, used if `address` does not respond.
     other_address: Short = ""
     user: Short = ""
-    #: hosts to go through, as `ssh -J` takes them
+    #: SSH jump hosts, in the format of `ssh -J`.
     jump: Annotated[Short | UnsetType, Since(3)] = UNSET
-    #: the directory there that has its node's; unset: the usual one
+    #: The directory on the machine that contains the node's directory. If unset, the default is used.
     folder: Annotated[Short | UnsetType, Since(3)] = UNSET
-    #: the private key's file on the machine of the operator
+    #: The path of the private key on the operator's machine.
     key_file: Short = ""
-    #: the public key that its SSH server must show; empty: as the operator's known-hosts file has it
+    #: The public key that the SSH server must present. If empty, the operator's known_hosts file is used.
     host_key: Text = ""
     role: Short = ""
-    #: `ready`, or why nothing is done with it: offline, retired, maintenance and the like
+    #: `ready`, or the reason that the machine is not used, such as offline, retired or maintenance.
     status: Short = "ready"
-    #: false: no node is expected there
+    #: If false, no node is expected to run on the machine.
     takes_part: bool = True
     cpus: Natural = 0
     memory_gb: Natural = 0
     gpu: Short = ""
     gpu_memory_gb: Natural = 0
-    #: who rents it out, and what it is called there
+    #: The cloud provider, and the machine's ID at that provider.
     provider: Short = ""
     provider_id: Short = ""
     region: Short = ""
     note: Text = ""
-    #: the file that it was imported from; what that file no longer has is removed by its next import
+    #: The file that this entry was imported from. Importing the file again removes entries that it no longer lists.
     source: Short = ""
-    #: autoscaling made it, and may end it; null: it does neither
+    #: Set if the autoscaler launched the machine and may terminate it.
     rented: Rented | None = None
-    #: what an hour of it costs, electricity included; null: nobody has said it
+    #: The hourly cost in cents, including electricity. Null if unknown.
     cents: Annotated[Count | None, Since(3)] = None
 
 
 class Autoscaling(Struct, frozen=True, forbid_unknown_fields=True):
-    """When the leader rents machines and when it gives them back.
+    """Settings that determine when the leader rents and terminates machines.
 
-    A node counts when it is alive and takes work; machines that are on their way count too.
+    The node count includes live nodes that accept jobs, and machines that are still starting.
     """
 
     enabled: bool = False
-    #: it says what it would do, and does nothing
+    #: If true, the autoscaler reports its decisions without carrying them out.
     dry_run: bool = False
-    #: the provider: a command that is started on the leader's machine
+    #: The provider command, which runs on the leader's machine.
     provider: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
-    #: names of the provider's types that may be rented; empty: all
+    #: The provider's machine types that may be rented. If empty, all types are allowed.
     types: Annotated[tuple[Short, ...], Meta(max_length=64)] = ()
     min_nodes: Count = 2
     max_nodes: Count = 50
-    #: what all rented machines together may cost in an hour; with 0 only free ones are made
+    #: Maximum hourly cost of all rented machines combined. If 0, only free machines are launched.
     budget_cents: Natural = 0
-    #: what they may cost in any 24 hours, and in any 30 days; null: no more than the hours allow
+    #: Maximum cost in any 24 hours and in any 30 days. If null, only the hourly budget applies.
     day_budget_cents: Annotated[Natural | None, Since(3)] = None
     month_budget_cents: Annotated[Natural | None, Since(3)] = None
-    #: another machine is rented when more items than this wait for each node
+    #: Another machine is rented when the number of pending items per node exceeds this.
     pending_per_node: Annotated[int, Meta(ge=1, le=1_000_000)] = 10
-    #: machines that are begun at a time, and the pause before the next ones
+    #: Maximum number of machines launched in one step, and the pause between steps.
     up_at_once: Annotated[int, Meta(ge=1, le=100)] = 3
     up_pause_ms: Span = 60_000
-    #: a machine is given back once it had no job for this long, and also missed so many heartbeats in a row
+    #: A machine is terminated once it has been idle this long and has also missed `failed_checks` heartbeats in a row.
     idle_ms: Span = 3_600_000
     failed_checks: Count = 5
-    #: between two machines that are given back
+    #: Minimum time between two terminations.
     down_pause_ms: Span = 300_000
-    #: a machine is gone once the provider's lists have lacked it for this long: longer than they are ever out of date
+    #: A machine is considered gone after being absent from the provider's listings for this long. The value must exceed
+    #: the maximum staleness of those listings.
     late_ms: Annotated[Span, Since(3)] = 300_000
 
 
 class Rental(Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine that the provider has under this cluster's names, or had until less than a day ago."""
+    """A machine that the provider lists under one of this cluster's names, or listed within the last day."""
 
-    #: empty: the log never had this machine
+    #: The machine type. Empty if the machine was never in the cluster's inventory.
     type: Short
-    #: in an hour
+    #: The hourly price in cents.
     cents: Natural
-    #: its cost until then is in `cent_ms`
+    #: The time up to which the machine's cost is included in `cent_ms`.
     billed_ms: Natural
-    #: whether a node has joined from it; `failed`: none did in the time that it had
+    #: Whether the machine's node has joined the cluster. `failed` means that it did not join in time.
     node: Literal["awaited", "joined", "failed"] = "awaited"
-    #: since when it is being given back; 0: it is not
+    #: When termination was requested, or 0 if it has not been requested.
     ending_ms: Natural = 0
-    #: the provider has it no more
+    #: Whether the provider no longer lists the machine.
     gone: bool = False
 
 
 class Rentals(Struct, frozen=True, forbid_unknown_fields=True):
-    """What autoscaling remembers of rented machines beside their rows, which end with them."""
+    """The autoscaler's records of rented machines, which outlive the machines' inventory entries."""
 
     machines: dict[Short, Rental] = {}
-    #: hour of the cluster clock to what machines cost in it, each until it was billed last: the sum of their prices an
-    #: hour, times the milliseconds that they ran
+    #: The cost accrued in each hour of the cluster clock, up to each machine's `billed_ms`: the sum of the hourly
+    #: prices multiplied by the milliseconds that the machines ran.
     cent_ms: dict[Natural, Natural] = {}
-    #: type to how many of its last machines got no node; one that is not there has not shown yet whether they do
+    #: For each machine type, the number of most recent machines that failed to join. Unlisted types are still untested.
     failures: dict[Short, Natural] = {}

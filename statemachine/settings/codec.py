@@ -1,4 +1,4 @@
-"""Settings as JSON texts: which groups there are, and how a value is read, checked and written."""
+"""The groups of cluster settings, and the decoding, validation and encoding of their JSON values."""
 
 from __future__ import annotations
 
@@ -39,43 +39,45 @@ GROUPS: dict[str, type[Struct]] = {
     "schedule": Schedule,
     "project": ProjectVersions,
 }
-#: groups that came after feature level 1, and their level
+#: The feature level of each group that was added after level 1.
 GROUP_LEVELS: dict[str, int] = {"machine": 2, "autoscaling": 2, "schedule": 2, "rentals": 3, "project": 3}
-#: groups whose settings can be removed, and the feature level from which they can
+#: The groups whose settings can be removed, and the feature level that removal requires.
 REMOVAL_LEVELS: dict[str, int] = {"machine": 2, "controller": 4}
-#: groups whose settings are named group/key
+#: The groups whose settings are named GROUP/KEY.
 KEYED = frozenset({"config", "template", "host", "controller", "machine", "project"})
-#: work items are named after the keys of the other groups
+#: Maximum key length in all groups except `machine`, because work item IDs are derived from these keys.
 MAX_KEY = 32
-#: brackets within brackets in a value
+#: Maximum nesting depth of a JSON value.
 MAX_DEPTH = 64
 _BRACKETS = re.compile(r"[][{}]")
 
 
 def groups_at(level: int) -> list[str]:
-    """The groups that a release of that feature level has."""
+    """Return the setting groups that exist at a feature level."""
     return [name for name in GROUPS if GROUP_LEVELS.get(name, 1) <= level]
 
 
 def names_at(level: int) -> str:
-    """What settings are called, for people."""
+    """Return a human-readable list of the setting names at a feature level."""
     return ", ".join(f"{group}/NAME" if group in KEYED else group for group in groups_at(level))
 
 
 def decode(name: str, value: str, level: int = NEWEST) -> Struct:
-    """Decode one setting's JSON text, of which a release of that feature level knows every word.
+    """Decode a setting's JSON text, accepting only the fields that exist at the feature level.
 
-    Raises ValueError with a sentence that names the setting: the one that a release of that level has for it.
+    Raises ValueError, with a message that names the setting, for any value that a release at that level rejects.
     """
     group, _, key = name.partition("/")
     if group not in groups_at(level) or (group in KEYED) != bool(key):
-        raise ValueError(f"no setting is called {name!r}; settings are {names_at(level)}")
+        raise ValueError(f"unknown setting {name!r}; valid settings are {names_at(level)}")
     kind = GROUPS[group]
     if len(key) > MAX_KEY and kind is not Machine:
-        raise ValueError(f"setting {name!r}: {key!r} is longer than {MAX_KEY} characters; items are named after it")
-    # How deep a decoder can go depends on the stack it runs on, so the replicas would not all fail alike.
+        raise ValueError(
+            f"setting {name!r}: {key!r} is longer than {MAX_KEY} characters, the limit for names used in work item IDs"
+        )
+    # The decoder's depth limit depends on the current stack, so without this check replicas could fail differently.
     if depth_of(value) > MAX_DEPTH:
-        raise ValueError(f"setting {name}: it is nested more than {MAX_DEPTH} deep")
+        raise ValueError(f"setting {name}: the value is nested more than {MAX_DEPTH} levels deep")
     try:
         if (older := type_at(kind, level)) is not kind:
             msgspec.json.decode(value, type=older)
@@ -89,25 +91,27 @@ def decode(name: str, value: str, level: int = NEWEST) -> Struct:
 
 
 def is_removable(name: str, level: int = NEWEST) -> bool:
-    """Return whether a setting can be removed at a feature level. The others are changed or turned off."""
+    """Return whether a setting can be removed at a feature level. Other settings can only be changed or disabled."""
     group, separator, _ = name.partition("/")
     return bool(separator) and group in REMOVAL_LEVELS and level >= REMOVAL_LEVELS[group]
 
 
 def level_needed(name: str, value: Struct) -> int:
-    """The feature level that a cluster must be at before it can be told a setting."""
+    """Return the feature level that a cluster needs in order to accept a setting's value."""
     return max(GROUP_LEVELS.get(name.partition("/")[0], 1), level_of(value))
 
 
 def canonical(name: str, value: str, level: int) -> str:
-    """The text that the state keeps of a setting: what was given and no more, so that a release with another field
-    keeps the same text. Raises ValueError like `decode`."""
+    """Return the normalized JSON text that the state stores for a setting. Raises ValueError like `decode`.
+
+    Defaults are not filled in, so releases with different fields store the same text.
+    """
     decode(name, value, level)
     return msgspec.json.encode(msgspec.json.decode(value), order="sorted").decode()
 
 
 def depth_of(text: str) -> int:
-    """How deep the brackets of a JSON text nest; those inside of its strings count too."""
+    """Return the maximum nesting depth of the brackets in a JSON text, including brackets inside strings."""
     depth = deepest = 0
     for bracket in _BRACKETS.findall(text):
         depth += 1 if bracket in "[{" else -1
@@ -116,50 +120,50 @@ def depth_of(text: str) -> int:
 
 
 def encode(value: Struct) -> str:
-    """The JSON text of a setting: all its fields, but those that a release need not know to be told all of it."""
+    """Encode a setting as JSON, omitting default-valued fields that would require a higher feature level."""
     return encode_all_fields(without_later_defaults(value))
 
 
 def encode_all_fields(value: Struct) -> str:
-    """The JSON text of a setting, every field in it."""
-    # Exit codes are keys, and numbers as keys can be sorted only once they are text.
+    """Encode a setting as JSON, including every field."""
+    # Exit codes are integer keys, which must be converted to strings before the keys can be sorted.
     return msgspec.json.encode(msgspec.to_builtins(value, str_keys=True), order="sorted").decode()
 
 
 def inconsistency(value: Struct) -> str:
-    """What is wrong between the fields of one setting, or an empty text."""
+    """Describe a conflict between the fields of a setting, or return an empty string if they are consistent."""
     if isinstance(value, Timing):
         if value.suspect_after_ms < 2 * value.heartbeat_ms:
-            return "suspect_after_ms must be at least two heartbeats"
+            return "suspect_after_ms must be at least twice heartbeat_ms"
         if value.dead_after_ms <= value.suspect_after_ms:
             return "dead_after_ms must be longer than suspect_after_ms"
         shortest = min(*value.lease_ms.values(), value.lease("default"))
         if shortest < 3 * value.heartbeat_ms:
-            return "a lease must be at least three heartbeats"
+            return "every lease in lease_ms must be at least 3 times heartbeat_ms"
         if shortest <= value.grace_ms + 5_000:
-            return "a lease must be longer than grace_ms and 5 s, or a job could not be stopped in time"
+            return "every lease in lease_ms must exceed grace_ms by more than 5 s, so that a job can be stopped in time"
     if isinstance(value, Gate) and value.cap_games < value.floor_games:
         return "cap_games must not be below floor_games"
     if isinstance(value, Autoscaling) and value.max_nodes < value.min_nodes:
         return "max_nodes must not be below min_nodes"
     if isinstance(value, GameConfig):
         if 0 < value.selfplay.ahead_games < value.training.games_between:
-            return "selfplay.ahead_games must not be below training.games_between, or no training would ever begin"
+            return "selfplay.ahead_games must not be below training.games_between, or training would never start"
         names = [step.name for step in value.steps]
-        if taken := {"selfplay", "training", "initial", "evaluation"}.intersection(names):
-            return f"a step is called {min(taken)}, which is a stage of every config"
+        if reserved := {"selfplay", "training", "initial", "evaluation"}.intersection(names):
+            return f"the step name {min(reserved)} is reserved for a built-in stage; choose another name"
         if len(set(names)) < len(names):
-            return "two of its steps have one name"
+            return "step names must be unique"
         return inconsistency(value.gate)
     if isinstance(value, ProjectVersions) and value.find(value.selected) is None:
-        return f"selected is {value.selected[:12]}, which is none of its versions"
+        return f"the selected version {value.selected[:12]} is not listed in versions"
     if isinstance(value, Template) and value.project and value.tree:
-        return "it names a tree and a project; its files come from one of them"
+        return "tree and project cannot both be set; choose one source for the job's files"
     if isinstance(value, Template) and value.restart is not None:
         return inconsistency(value.restart)
     if isinstance(value, Restart):
         if value.cap_ms < value.delay_ms:
-            return f"its restart's cap_ms {value.cap_ms} is below its delay_ms {value.delay_ms}; a wait only grows"
+            return f"restart.cap_ms ({value.cap_ms}) must not be below restart.delay_ms ({value.delay_ms})"
         if not value.on:
-            return "its restart's on is empty, so nothing would be started again; name a class, or leave restart out"
+            return "restart.on must not be empty; list at least one error class, or omit restart"
     return ""

@@ -1,4 +1,4 @@
-"""The settings config/KEY: how one game config plays, trains, tests and promotes."""
+"""The settings config/KEY, which define a game config's self-play, training, evaluation and promotion."""
 
 from __future__ import annotations
 
@@ -11,60 +11,60 @@ from statemachine.types import Count, Elo, Id, NamePart, Natural, Needs, Params,
 
 
 class Stage(Struct, frozen=True, forbid_unknown_fields=True):
-    """How the work items of one stage are made."""
+    """The settings from which the work items of one pipeline stage are created."""
 
     template: Id
     params: Params = {}
-    #: None is what the template says, or one CPU slot
+    #: Resource requirements. Default: those of the template, or one CPU slot if the template has none.
     needs: Needs | None = None
     priority: Priority = 50
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
     timeout_ms: Natural = 0
 
 
-#: number of games played: parameters
+#: Maps a number of games played to the parameters that apply from that number on.
 ParamsByGames = dict[Annotated[int, Meta(ge=0)], Params]
 
 
 class Selfplay(Struct, frozen=True, forbid_unknown_fields=True):
     stage: Stage
     games_per_job: Annotated[int, Meta(ge=1, le=10**7)] = 50
-    #: pending and running items the populator keeps in stock
+    #: The target number of pending and running self-play items.
     stock: Annotated[int, Meta(ge=0, le=1000)] = 2
-    #: no more selfplay is queued while this many games wait for a training to use them; 0 is no bound
+    #: Self-play is not queued while this many games are waiting to be used for training. Use 0 for no limit.
     ahead_games: Count = 0
-    #: about how long a job plays, whatever machine takes it; 0: each plays `games_per_job` games
+    #: The target duration of a job on any machine. If 0, every job plays `games_per_job` games.
     job_ms: Annotated[Natural, Since(2)] = 0
-    #: by games played: parameters from then on, instead of those of the stage
+    #: Parameters that override those of the stage once the given number of games has been played.
     params_by_games: Annotated[ParamsByGames, Since(2)] = {}
 
 
 class Step(Struct, frozen=True, forbid_unknown_fields=True):
-    """What is done with games before a training reads them, such as an export."""
+    """A preprocessing stage, such as an export, that transforms games before a training job reads them."""
 
-    #: the type of its work items
+    #: The work type of the stage's items.
     name: NamePart
     stage: Stage
 
 
 class Training(Struct, frozen=True, forbid_unknown_fields=True):
     stage: Stage
-    #: new games since the last training before the next one
+    #: Number of new games required between two training runs.
     games_between: Annotated[int, Meta(ge=1, le=10**9)] = 1_000
-    #: the newest games that a training reads
+    #: Number of most recent games that a training job reads.
     window_games: Annotated[int, Meta(ge=1, le=10**9)] = 5_000
-    #: no training is queued while this many candidates wait for their verdict
+    #: Training is not queued while this many candidate models await a gating decision.
     max_candidates: Annotated[int, Meta(ge=1, le=100)] = 1
-    #: by how many of each hundred games beyond the first `window_games` the window grows at first, later by fewer
+    #: Initial growth of the training window, as a percentage of the games beyond `window_games`. Growth slows later.
     window_growth_percent: Annotated[int, Meta(ge=0, le=100), Since(2)] = 0
-    #: optimiser steps that new games allow, instead of the stage's parameter `steps`; 0 leaves that as it is
+    #: Optimizer steps per 1,000 new games, which overrides the stage's `steps` parameter. Use 0 to keep that parameter.
     steps_per_thousand_games: Annotated[int, Meta(ge=0, le=10**9), Since(2)] = 0
-    #: by games played: parameters from then on, instead of those of the stage
+    #: Parameters that override those of the stage once the given number of games has been played.
     params_by_games: Annotated[ParamsByGames, Since(2)] = {}
 
 
 class Gate(Struct, frozen=True, forbid_unknown_fields=True):
-    """The promotion test: SPRT on groups with a floor and a cap of games."""
+    """Settings of the gating match: an SPRT on groups of games, with a minimum and a maximum number of games."""
 
     stage: Stage
     elo0: Elo = 0
@@ -73,46 +73,47 @@ class Gate(Struct, frozen=True, forbid_unknown_fields=True):
     beta_milli: Annotated[int, Meta(ge=1, le=499)] = 50
     floor_games: Annotated[int, Meta(ge=2, le=10**6)] = 100
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
-    #: groups (openings with all seat rotations) in one evaluation item
+    #: Number of groups per evaluation item. A group is one opening played with all seat rotations.
     groups_per_job: Annotated[int, Meta(ge=1, le=10**5)] = 25
     baselines: tuple[NamePart, ...] = ("random",)
     baseline_games: Count = 40
-    #: how a model is played when it is rated; part of the participant's name
+    #: How a model plays when it is rated. This value is part of the player's name.
     harness: NamePart = "policy-only"
-    #: games that a new champion plays against the one before it, which comes back if it is stronger; 0: none
+    #: Number of games in a new champion's regression check against its predecessor, which is restored if it is
+    #: stronger. Use 0 to disable the check.
     watch_games: Annotated[Count, Since(2)] = 400
-    #: games that the ratings of the kept champions may take, for each of them; 0: only those against baselines
+    #: Maximum number of rating games per retained champion. If 0, only games against baselines are played.
     rating_games: Annotated[Count, Since(2)] = 600
-    #: evaluations in a thousand that another node repeats, to compare the results
+    #: Number of evaluations per 1,000 that are repeated on another node to compare the results.
     audit_permille: Annotated[int, Meta(ge=0, le=1000), Since(2)] = 10
 
 
 class GameConfig(Struct, frozen=True, forbid_unknown_fields=True):
-    """One row of the improvement loop: config key, its stages and its weight."""
+    """The training pipeline of one game config: its stages and its scheduling weight."""
 
     initial: Stage
     selfplay: Selfplay
     training: Training
     gate: Gate
     enabled: bool = True
-    #: seats; games of a group = 2 for two players, 2n for n > 2
+    #: Number of players per game. A group has 2 games for two players, and 2n games for n > 2 players.
     players: Annotated[int, Meta(ge=2, le=8)] = 2
     weight: Annotated[int, Meta(ge=0, le=1000)] = 10
-    #: between selfplay and training, in order: the first gets the games, the others and the training the file `data`
-    #: that the one before made
+    #: Preprocessing stages between self-play and training, in order. The first stage reads the games. Each later stage,
+    #: and the training job, reads the `data` file produced by the previous stage.
     steps: Annotated[tuple[Step, ...], Meta(max_length=8), Since(2)] = ()
-    #: what an operator adds to the weight for a while
+    #: A temporary increase of the weight, set by an operator.
     boost: Annotated[int, Meta(ge=0, le=6), Since(2)] = 0
-    #: no more selfplay is queued while the champion is rated so high; 0: it is never enough
+    #: Self-play is not queued while the champion's rating is at least this high. Use 0 for no target.
     target_elo: Annotated[int, Meta(ge=0, le=4_000), Since(3)] = 0
-    #: prints a game of its files for people who look at it; null: the built-in program, which reads its own
+    #: The stage that prints a recorded game for display. Default: the built-in program, for the built-in file format.
     show: Annotated[Stage | None, Since(3)] = None
-    #: answers people who play against a model; null: the built-in program, which plays its own games
+    #: The stage that lets users play against a model. Default: the built-in program, for the built-in games.
     play: Annotated[Stage | None, Since(3)] = None
 
     @property
     def stages(self) -> dict[str, Stage]:
-        """By the type of their items."""
+        """The pipeline stages, keyed by the work type of their items."""
         return {
             "initial": self.initial,
             "selfplay": self.selfplay.stage,

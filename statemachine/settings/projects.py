@@ -10,34 +10,34 @@ from msgspec.structs import replace
 from statemachine.types import Digest, Natural, Short, Text
 
 COMMIT, DIRTY = "commit", "-dirty"
-#: characters of a commit with that mark, also where git names commits by sha256
+#: Maximum length of a commit hash with the `DIRTY` suffix, allowing for SHA-256 Git repositories.
 MAX_COMMIT = 64 + len(DIRTY)
 
 
 class ProjectVersion(Struct, frozen=True, forbid_unknown_fields=True):
-    """A packed copy of a project's files."""
+    """A code version: an archive of a project's files."""
 
-    #: of the packed file, an artifact
+    #: The digest of the archive, which is stored as an artifact.
     digest: Digest
-    #: where git has it: the commit, and whether the files were those of the commit
+    #: The Git commit, and whether the files matched that commit.
     commit: Short = ""
     clean: bool = True
-    #: who packed it when, by the clock of that machine
+    #: When the archive was created, according to the clock of the machine that created it.
     packed_at_ms: Natural = 0
-    #: commands that a machine runs once in the unpacked files, before the first job of this version
+    #: Commands that each machine runs once in the unpacked directory, before its first job of this version.
     build: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
-    #: the Python of its programs, made by the build, as a path below the files; empty: that of the template
+    #: The relative path of the Python interpreter that the build creates. If empty, the template's is used.
     python: Short = ""
-    #: changes whenever the project's file does that names its stages; empty: it has none
+    #: A fingerprint of the project file that defines the stages. Empty if the project has no such file.
     stages: Short = ""
 
     def revision(self, digits: int = 64) -> str:
-        """What git calls it, with a mark where files differed from the commit; empty for files without git."""
+        """Return the Git commit, with a `-dirty` suffix if files were modified. Return an empty string without Git."""
         return f"{self.commit[:digits]}{'' if self.clean or not self.commit else DIRTY}"
 
     @property
     def title(self) -> str:
-        """How a sentence calls it."""
+        """The version's name in messages."""
         return f"{self.digest[:12]}{f' of commit {self.revision(10)}' if self.commit else ''}"
 
 
@@ -45,16 +45,17 @@ class ProjectVersions(Struct, frozen=True, forbid_unknown_fields=True):
     """The versions of one project, oldest first."""
 
     versions: Annotated[tuple[ProjectVersion, ...], Meta(min_length=1, max_length=100)]
-    #: the digest of the version that new jobs run
+    #: The digest of the version that new jobs run.
     selected: Digest
-    #: the folder that it was first packed from: another one that is called alike is another project
+    #: The directory that the project was first uploaded from. Another directory of the same name is a different
+    #: project.
     checkout: Text = ""
-    #: the digest of the version that new jobs ran before; empty: there was none
+    #: The digest of the previously selected version, or empty if there was none.
     before: Short = ""
 
     def choose(self, digest: str) -> ProjectVersions:
-        """With another version for new jobs."""
+        """Return a copy in which `digest` is the selected version."""
         return self if digest == self.selected else replace(self, selected=digest, before=self.selected)
 
     def find(self, digest: str) -> ProjectVersion | None:
-        return next((one for one in self.versions if one.digest == digest), None)
+        return next((version for version in self.versions if version.digest == digest), None)

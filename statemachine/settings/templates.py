@@ -1,4 +1,4 @@
-"""The settings template/NAME: how an agent starts the program of a work item, and how its end is read."""
+"""The settings template/NAME, which define how an agent starts a work item's program and interprets its result."""
 
 from __future__ import annotations
 
@@ -11,46 +11,47 @@ from statemachine.types import Id, Natural, Needs, Params, Short, Text
 
 
 class OutputRule(Struct, frozen=True, forbid_unknown_fields=True):
-    """Files that a program leaves without a word about them, and what to count in them.
+    """A rule for finding output files that a program does not report, and for counting their contents.
 
-    `glob` is below out/; it may begin with `tree/` or `home/` where the template has those.
+    `glob` is relative to out/. It may start with `tree/` or `home/` if the template uses those directories.
     """
 
     glob: Annotated[str, Meta(min_length=1, max_length=256)]
     kind: Id
-    #: lines, rows:TABLE or rows:TABLE:COLUMN=VALUE (SQLite), npz:ARRAY (its first axis), json:KEY (a number at any
-    #: depth), or nothing
+    #: How to count: lines, rows:TABLE or rows:TABLE:COLUMN=VALUE (SQLite), npz:ARRAY (length of the first axis), or
+    #: json:KEY (a number at any depth). If empty, nothing is counted.
     count: Short = ""
-    #: what the count is called, such as games; a rule with one must count more than zero
+    #: The name of the count, such as games. If set, the count must be greater than zero.
     unit: Short = ""
-    #: nothing is missed when no file fits
+    #: If true, it is not an error if no file matches.
     optional: bool = False
-    #: a program that was stopped before its end may have left a part of it that is worth keeping
+    #: If true, a partial file from a program that was stopped early is kept.
     partial: bool = False
-    #: more counts of the same file, name to how; these may be zero, such as the draws of a match
+    #: Additional counts for the same file, mapping a name to a counting method. They may be zero, as for draws.
     counts: Annotated[dict[Short, Short], Meta(max_length=16), Since(2)] = {}
-    #: where the moves of a game are, so that copies count once: a JSON key of lines, or TABLE:GAME:MOVE of SQLite
+    #: The location of a game's moves, used to count duplicate games once: a JSON Lines key, or TABLE:GAME:MOVE in
+    #: SQLite.
     distinct: Annotated[Short, Since(2)] = ""
 
 
 class Restart(Struct, frozen=True, forbid_unknown_fields=True):
-    """How a program that failed is started again on its node, before its failure is reported and the item moves.
+    """The policy for restarting a failed program on the same node, before the failure is reported to the cluster.
 
-    What would fail again at once, or was ended by others, is never started again:
-    see `executors.agent.runner.restart_policy`.
+    A program is never restarted if it would fail again immediately or was stopped externally. See
+    `executors.agent.runner.restart_policy`.
     """
 
-    #: starts after the first one, under one job
+    #: Maximum number of restarts within one job.
     attempts: Annotated[int, Meta(ge=0, le=20)] = 2
-    #: classes of failures that may be over when it is tried again
+    #: The error classes that may be transient and therefore cause a restart.
     on: Annotated[tuple[Literal["infrastructure", "cuda", "user"], ...], Meta(max_length=3)] = (
         "infrastructure",
         "cuda",
     )
-    #: the wait before the first restart; it doubles with each one up to the cap
+    #: The delay before the first restart. It doubles with each restart, up to `cap_ms`.
     delay_ms: Annotated[int, Meta(ge=0, le=600_000)] = 10_000
     cap_ms: Annotated[int, Meta(ge=0, le=600_000)] = 120_000
-    #: a wait is up to this much longer, in per cent
+    #: Maximum extra delay, in percent.
     jitter_percent: Annotated[int, Meta(ge=0, le=100)] = 25
 
 
@@ -58,49 +59,52 @@ ExitMeaning = Literal["verdict", "user", "infrastructure", "oom", "cuda", "preem
 
 
 class Template(Struct, frozen=True, forbid_unknown_fields=True):
-    """How a program is started for a work item, and how its end is read when it writes no result.json.
+    """A job template: how to start a work item's program, and how to read its result if it writes no result.json.
 
-    `{name}` in argv, result and env is a parameter of the item, else the path of an input of that name, else one
-    of job, work, config, board, players, fence, seed, gpus, job_dir, out, tree, home, tmp, checkpoint, python.
-    `{inputs:PREFIX}` is a file that lists the paths of the inputs whose name starts with PREFIX, one a line.
-    An argument with `{each:PREFIX}` is given once for each of them, and not at all when there is none. `{NAME:.EXT}` is
-    an input's path with that ending.
+    In argv, result and env, `{name}` expands to the first of these that exists: the item's parameter, the path of the
+    input with that name, or one of job, work, config, board, players, fence, seed, gpus, job_dir, out, tree, home, tmp,
+    checkpoint and python. `{inputs:PREFIX}` is a file that lists the paths of the inputs whose names start with PREFIX,
+    one per line. An argument that contains `{each:PREFIX}` is repeated for each such input, and omitted if there are
+    none. `{NAME:.EXT}` is the path of an input with that file extension.
     """
 
     argv: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=256)]
     env: Params = {}
     cwd: Text = ""
-    #: values for parameters that an item does not name
+    #: Default values for parameters that an item does not set.
     defaults: Params = {}
-    #: a directory on the node of which each attempt gets a copy of its own, at {tree}
+    #: A directory on the node. Each job gets its own copy of it at {tree}.
     tree: Text = ""
-    #: what the copy does without, as patterns of paths below the tree, such as data/*.db
+    #: Patterns of paths to exclude from the copy, relative to the tree, such as data/*.db.
     leave_out: Annotated[tuple[Short, ...], Meta(max_length=64), Since(2)] = ()
-    #: in place of a directory of the node: the selected version of this project, from the setting project/NAME
+    #: The project (setting project/NAME) whose selected code version is used instead of a directory on the node.
     project: Annotated[Short, Since(3)] = ""
-    #: HOME, TMPDIR and the XDG directories lie inside the attempt's folder
+    #: If true, HOME, TMPDIR and the XDG directories are inside the job's directory.
     private: bool = False
-    #: kinds of outputs without which exit code 0 is still a failure
+    #: Output kinds that the job must produce. If one is missing, the job fails even with exit code 0.
     require_outputs: tuple[Short, ...] = ()
-    #: counts that must be above zero
+    #: Counts that must be greater than zero.
     require_counts: tuple[Short, ...] = ()
     outputs: Annotated[tuple[OutputRule, ...], Meta(max_length=32)] = ()
-    #: a pattern whose named groups in the newest line that fits are cumulative counts; NAME_total is its aim
+    #: A regular expression for progress lines. Its named groups in the latest matching line are cumulative counts, and
+    #: NAME_total is the target for NAME.
     progress: Text = ""
-    #: a pattern whose named groups in the last line that fits are counts (whole numbers) and metrics (others)
+    #: A regular expression whose named groups in the last matching line are counts (integers) or metrics (other
+    #: values).
     summary: Text = ""
-    #: a command that prints the result as one JSON object when the program has ended well
+    #: A command that prints the result as one JSON object after the program has succeeded.
     result: Annotated[tuple[Text, ...], Meta(max_length=256)] = ()
-    #: what exit codes other than 0 mean; `verdict` is an answer of "no" and not a crash
+    #: The meaning of non-zero exit codes. `verdict` denotes a negative result, not a crash.
     exit_codes: Annotated[dict[int, ExitMeaning], Meta(max_length=64)] = {}
-    #: a failure whose last lines fit this pattern is the machine's (it was busy), not the item's
+    #: A regular expression. If a failed job's last lines match it, the failure is attributed to the machine, not the
+    #: item.
     transient: Text = ""
-    #: what an item that names no needs takes
+    #: Resource requirements for items that do not specify their own.
     needs: Needs | None = None
     grace_ms: Natural = 0
     nice: Annotated[int, Meta(ge=0, le=19)] = 0
-    #: None is no restart on the node: each failure is reported, and the cluster decides
+    #: The restart policy. If None, every failure is reported to the cluster, which decides whether to retry.
     restart: Restart | None = None
-    #: for an evaluation that counts wins, losses and draws alone: how many seats participant_a has in each game, or
-    #: `both`, one in half of the games and all the others in the rest; null: nobody knows
+    #: For an evaluation that reports only wins, losses and draws: the number of seats that participant_a has in each
+    #: game. `both` means one seat in half of the games and all but one seat in the other half. Null if unknown.
     seats_a: Annotated[Annotated[int, Meta(ge=1, le=7)] | Literal["both"] | None, Since(3)] = None
