@@ -1,4 +1,4 @@
-"""Runs blocking calls on the threads of a pool, as `asyncio.to_thread` does on those of the event loop."""
+"""Runs blocking calls in a thread pool. Like `asyncio.to_thread`, but with a choice of pool."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ T = TypeVar("T")
 
 
 async def on_thread(threads: Executor | None, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Wait for a call on a thread. Without a pool it is one of the event loop."""
+    """Run a call in the given thread pool and await its result. If `threads` is None, use the default pool."""
     return await asyncio.get_running_loop().run_in_executor(threads, partial(call, *args, **kwargs))

@@ -1,4 +1,4 @@
-"""Progress, losses, trial reports and storage status: values that the API shows, importable without the agent."""
+"""API types for job progress, losses, trial reports and storage status. They do not require importing the agent."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from statemachine.types import Counts, MatchResult
 
 
 class Progress(Struct, frozen=True):
-    """One line of progress.jsonl: totals since the job began, and their targets."""
+    """One line of progress.jsonl: cumulative counts since the job started, and their target values."""
 
     counts: Counts = {}
     total: Counts = {}
 
 
 class Made(Struct, frozen=True):
-    """A file that would be published."""
+    """An output file that a trial run would have published."""
 
     path: str
     kind: str
@@ -24,11 +24,11 @@ class Made(Struct, frozen=True):
 
 
 class Report(Struct, frozen=True):
-    """What a trial came to. `verdict` is completed, stopped or failed."""
+    """The result of a trial run. `verdict` is completed, stopped or failed."""
 
     argv: tuple[str, ...]
     cwd: str
-    #: variables that differ from the caller's own
+    #: Environment variables that differ from the caller's environment.
     env: dict[str, str]
     verdict: str
     exit_code: int
@@ -40,14 +40,14 @@ class Report(Struct, frozen=True):
     metrics: dict[str, str] = {}
     outputs: tuple[Made, ...] = ()
     progress: Progress | None = None
-    #: how long it took to end after it was told to
+    #: Time from the stop request until the process exited.
     stop_seconds: float = 0.0
-    #: what an evaluation would count as its match
+    #: The match result that would be recorded if this were an evaluation job.
     match: MatchResult | None = None
 
 
 class Fetching(Struct, frozen=True):
-    """A file that this node is fetching."""
+    """An artifact download that is in progress on this node."""
 
     digest: str
     size_bytes: int
@@ -55,16 +55,16 @@ class Fetching(Struct, frozen=True):
 
 
 class StorageStatus(Struct, frozen=True):
-    """Counts of a node's files and transfers."""
+    """Statistics about a node's artifacts and transfers."""
 
     files: int = 0
     used_bytes: int = 0
     quota_bytes: int = 0
-    #: wall time of the last look at the directory, in ms; 0 when it has never looked
+    #: Wall-clock time of the last scan of the artifact directory, in ms, or 0 if it has not been scanned.
     listed_at_ms: int = 0
     copied: int = 0
     sent: int = 0
-    #: files that this node put into its object store
+    #: Number of artifacts that this node uploaded to its object store.
     stored: int = 0
     evicted: int = 0
     scrubbed: int = 0
@@ -72,18 +72,18 @@ class StorageStatus(Struct, frozen=True):
     fetched_files: int = 0
     fetched_bytes: int = 0
     fetching: tuple[Fetching, ...] = ()
-    #: copies that this node was to make at its last look and has not
+    #: Number of replicas that this node was assigned at its last scan and has not created yet.
     waiting: int = 0
     last_error: str = ""
-    #: the number of kept files of other clusters, by holder: this node, and the bucket that it audits
+    #: Number of retained files that belong to other clusters, by location: this node, and the bucket that it audits.
     orphans: dict[str, int] = {}
 
 
 class Curve(Struct, frozen=True):
-    """One loss at each of some steps."""
+    """The values of one loss metric over a series of training steps."""
 
     steps: list[int]
-    #: since the first report of the training
+    #: Seconds since the training job's first loss report.
     seconds: list[int]
-    #: null where it was no finite number
+    #: Loss values. A value that was not finite is null.
     values: list[float | None]

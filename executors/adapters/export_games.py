@@ -1,12 +1,12 @@
-"""Export games of a RingRift checkout for a training, by its script `export_replay_dataset.py`.
+"""Export games from a RingRift checkout as training data, using its script `export_replay_dataset.py`.
 
-    export_games.py [--moves choices] [options of the script]
+    export_games.py [--moves choices] [script options]
 
-The script reads databases. Games as JSON lines, which `run_gpu_selfplay.py` writes, are made one first. Files of which
-that takes no game are named, and the template has their names in the result.
+The script reads only databases, so JSON Lines files (written by `run_gpu_selfplay.py`) are first imported into one.
+Files from which no game was imported are printed, and the job template includes their names in the result.
 
-`choices` leaves out moves that nobody chose and those that pass a choice up: together half of all. They share a few
-outputs of the net, so a net that has trained for minutes would pass whenever it may, and lose to random moves.
+`--moves choices` omits forced no-op moves and skip moves, which make up half of all moves. These moves share a few
+policy outputs, so a briefly trained model would otherwise pass whenever it can and lose to a random player.
 """
 
 from __future__ import annotations
@@ -24,55 +24,55 @@ from typing import Any
 
 from app.ai import neural_net
 
-#: how the types of such moves begin
+#: Type prefixes of forced no-op moves and skip moves.
 PASSING = ("no_", "skip_")
 
 
 def databases(options: list[str]) -> list[str]:
-    """The options with a single database in place of all files of JSON lines."""
+    """Import all JSON Lines inputs into one database, and return the options with that database in their place."""
     inputs = {option: Path(option.removeprefix("--db=")) for option in options if option.startswith("--db=")}
-    lines = {option: path for option, path in inputs.items() if path.open("rb").read(1) == b"{"}
-    if not lines:
+    jsonl_inputs = {option: path for option, path in inputs.items() if path.open("rb").read(1) == b"{"}
+    if not jsonl_inputs:
         return options
-    # This is in the attempt's own copy of the checkout.
+    # The working directory is the job's private copy of the checkout.
     games = Path("games.jsonl").absolute()
     with games.open("w") as file:
-        for number, path in enumerate(lines.values()):
+        for number, path in enumerate(jsonl_inputs.values()):
             for line in path.open():
                 record = json.loads(line)
-                # Two machines that began in one second have given their games the same names.
+                # Two machines that started in the same second generate the same game IDs, so make the IDs unique.
                 json.dump({**record, "game_id": f"{number}-{record.get('game_id')}"}, file)
                 file.write("\n")
-    made = games.with_suffix(".db")
-    made.unlink(missing_ok=True)  # of a program that was started again
+    database_path = games.with_suffix(".db")
+    database_path.unlink(missing_ok=True)  # The file exists if the job was restarted.
     script = "scripts/import_gpu_selfplay_to_db.py"
-    subprocess.run([sys.executable, script, "--input", str(games), "--output", str(made)], check=True)
-    with contextlib.closing(sqlite3.connect(made)) as database:
-        names = [name for (name,) in database.execute("SELECT DISTINCT game_id FROM game_moves")]
-    # The script writes gpu_BOARD_ before each name.
-    used = {found[1] for name in names if (found := re.match(r"gpu_[^_]+_(\d+)-", name))}
-    skipped = [path.name for number, path in enumerate(lines.values()) if str(number) not in used]
+    subprocess.run([sys.executable, script, "--input", str(games), "--output", str(database_path)], check=True)
+    with contextlib.closing(sqlite3.connect(database_path)) as database:
+        game_ids = [name for (name,) in database.execute("SELECT DISTINCT game_id FROM game_moves")]
+    # The import script prefixes each game ID with gpu_BOARD_.
+    imported_indexes = {match[1] for name in game_ids if (match := re.match(r"gpu_[^_]+_(\d+)-", name))}
+    skipped = [path.name for number, path in enumerate(jsonl_inputs.values()) if str(number) not in imported_indexes]
     if skipped:
         sys.stdout.write(f"skipped files: {' '.join(skipped)}\n")
         sys.stdout.flush()
-    return [*(option for option in options if option not in lines), f"--db={made}"]
+    return [*(option for option in options if option not in jsonl_inputs), f"--db={database_path}"]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(allow_abbrev=False, add_help=False)
     parser.add_argument("--moves", choices=("all", "choices"), default="all")
-    chosen, rest = parser.parse_known_args()
-    if "--help" in rest:
+    args, script_args = parser.parse_known_args()
+    if "--help" in script_args:
         parser.print_help()
     encode = neural_net.encode_move_for_board
 
     def encode_choice(move: Any, board: Any) -> Any:
-        # The script leaves out moves without an index.
+        # The script omits moves that have no valid index.
         return neural_net.INVALID_MOVE_INDEX if move.type.value.startswith(PASSING) else encode(move, board)
 
-    if chosen.moves == "choices":
+    if args.moves == "choices":
         neural_net.encode_move_for_board = encode_choice
-    sys.argv = ["scripts/export_replay_dataset.py", *databases(rest)]
+    sys.argv = ["scripts/export_replay_dataset.py", *databases(script_args)]
     runpy.run_path(sys.argv[0], run_name="__main__")
 
 

@@ -1,4 +1,4 @@
-"""Have a model of a RingRift checkout play itself without a search: `engine_selfplay.py` with policy-only."""
+"""Run self-play without search in a RingRift checkout. Equivalent to `engine_selfplay.py --engine policy-only`."""
 
 from __future__ import annotations
 

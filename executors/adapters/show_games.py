@@ -1,9 +1,9 @@
-"""Print one game of a RingRift checkout, position by position, for `[show]`.
+"""Print each position of one game from a RingRift checkout, for the `[show]` stage.
 
     show_games.py FILE NUMBER --board-type BOARD --num-players N
 
-FILE is a database, or games as JSON lines, which a script of the checkout can read. The checkout's engine replays the
-moves; those that nobody chose are not shown.
+FILE is a database or a JSON Lines file that the checkout's scripts can read. The checkout's engine replays the moves.
+Forced no-op moves and skip moves are not shown.
 """
 
 from __future__ import annotations
@@ -20,35 +20,35 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
-#: how the types of moves begin that nobody chose
+#: Type prefixes of forced no-op moves and skip moves.
 PASSING = ("no_", "skip_")
 HEXAGONS = ("hex8", "hexagonal")
 
 
 def line_of(file: Path, number: int) -> bytes:
-    """The line of a game; empty when the file is a database. Ends the program when there is no such line."""
+    """Return the JSON line of a game, or empty bytes if the file is a database. Exit if the line does not exist."""
     with file.open("rb") as lines:
         if lines.read(6) == b"SQLite":
             return b""
         lines.seek(0)
-        found = next(islice(filter(bytes.strip, lines), number - 1, None), b"")
-    return found or sys.exit(f"the file has no game {number}")
+        line = next(islice(filter(bytes.strip, lines), number - 1, None), b"")
+    return line or sys.exit(f"game {number} does not exist in the file")
 
 
 def chosen_game(path: Path, board: str, players: int, number: int) -> tuple[str, int | None]:
-    """The name and the winner of a game. Ends the program when there is none."""
-    with contextlib.closing(sqlite3.connect(path)) as found:
-        # A script may write boards in capitals.
-        ours = "FROM games WHERE lower(board_type) = ? AND num_players = ?"
-        one = f"SELECT game_id, winner {ours} ORDER BY rowid LIMIT 1 OFFSET ?"
-        if game := found.execute(one, (board, players, number - 1)).fetchone():
+    """Return the ID and the winner of a game. Exit if the game does not exist."""
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        # Some scripts store the board type in upper case.
+        from_clause = "FROM games WHERE lower(board_type) = ? AND num_players = ?"
+        query = f"SELECT game_id, winner {from_clause} ORDER BY rowid LIMIT 1 OFFSET ?"
+        if game := database.execute(query, (board, players, number - 1)).fetchone():
             return game[0], game[1]
-        (count,) = found.execute(f"SELECT count(*) {ours}", (board, players)).fetchone()
-    sys.exit(f"the file has {count} games of {board} with {players} players, so there is no game {number}")
+        (count,) = database.execute(f"SELECT count(*) {from_clause}", (board, players)).fetchone()
+    sys.exit(f"game {number} does not exist in the file ({players}-player games on {board}: {count})")
 
 
 class CellLayout:
-    """Where the cells of a board stand. The columns of hexagons are those of their first axis."""
+    """Maps board coordinates to display cells. On hexagonal boards, the first axis is the column."""
 
     def __init__(self, kind: str, size: int) -> None:
         self.hexagons = kind in HEXAGONS
@@ -59,20 +59,20 @@ class CellLayout:
         return [y + self.middle, x + self.middle]
 
     def lines(self, board: Any) -> list[str]:
-        reach = range(self.size)
-        signs = [
-            [" " if self.hexagons and abs(row + column - 2 * self.middle) > self.middle else "." for column in reach]
-            for row in reach
+        indexes = range(self.size)
+        symbols = [
+            [" " if self.hexagons and abs(row + column - 2 * self.middle) > self.middle else "." for column in indexes]
+            for row in indexes
         ]
         owners = {
             **{key: "ABCD"[player - 1] for key, player in board.collapsed_spaces.items()},
             **{key: "abcd"[marker.player - 1] for key, marker in board.markers.items() if marker.type == "regular"},
             **{key: str(stack.controlling_player) for key, stack in board.stacks.items()},
         }
-        for key, sign in owners.items():
+        for key, symbol in owners.items():
             row, column = self.cell(*self.place(key))
-            signs[row][column] = sign
-        return ["".join(line) for line in signs]
+            symbols[row][column] = symbol
+        return ["".join(line) for line in symbols]
 
     def place(self, key: str) -> tuple[int, int]:
         x, y, *_ = map(int, key.split(","))
@@ -80,7 +80,7 @@ class CellLayout:
 
 
 def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -> Iterator[dict[str, Any]]:
-    """The positions of a game. `replay` plays a move in a state and returns the next one."""
+    """Yield the positions of a game. `replay` applies a move to a state and returns the next state."""
     state, board = initial, CellLayout(initial.board_type.value, initial.board.size)
 
     def shown() -> dict[str, Any]:
@@ -93,21 +93,21 @@ def positions(initial: Any, moves: list[Any], winner: int | None, replay: Any) -
             cells = [board.cell(place.x, place.y) for place in (move.from_pos, move.to) if place is not None]
             yield {**shown(), "player": move.player, "move": cells, "text": move.type.value.replace("_", " ")}
         state = replay(state, move)
-    # A game that was cut short has a winner whom the rules do not know.
+    # Use the recorded winner, because the rules cannot determine the winner of a truncated game.
     players = [player.player_number for player in state.players]
     yield {**shown(), "value": [float(n == winner) if winner else round(1 / len(players), 3) for n in players]}
 
 
 def recorded(record: dict[str, Any]) -> list[dict[str, Any]]:
-    """The positions of a line that has every move; none when it leaves out those that nobody chose."""
+    """Return the positions of a JSON game record, or an empty list if the record omits forced moves."""
     from app.game_engine import GameEngine
     from app.models import BoardType, GameState, Move
     from app.training.initial_state import create_initial_state
 
-    begin = record.get("initial_state")
+    initial_state = record.get("initial_state")
     try:
         board, players = BoardType(str(record["board_type"]).lower()), int(record["num_players"])
-        initial = GameState.model_validate(begin) if begin else create_initial_state(board, players)
+        initial = GameState.model_validate(initial_state) if initial_state else create_initial_state(board, players)
         moves = [Move.model_validate({"id": str(number), **move}) for number, move in enumerate(record["moves"])]
         return list(positions(initial, moves, record.get("winner"), GameEngine.apply_move))
     except (KeyError, ValueError, RuntimeError):
@@ -115,7 +115,7 @@ def recorded(record: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def replayed(path: Path, line: bytes, board: str, players: int, number: int) -> list[dict[str, Any]]:
-    """The positions of a game in a database, to which a line is added first."""
+    """Return the positions of a game in a database. If `line` is given, import it into the database first."""
     from app.db.game_replay import GameReplayDB
     from app.game_engine import GameEngine
 
@@ -125,14 +125,14 @@ def replayed(path: Path, line: bytes, board: str, players: int, number: int) -> 
 
         if not import_game(games, json.loads(line), "games"):
             sys.exit("the checkout's rules cannot replay this game")
-    name, winner = chosen_game(path, board, players, number)
+    game_id, winner = chosen_game(path, board, players, number)
 
     def replay(state: Any, move: Any) -> Any:
         return GameEngine.apply_move(games._auto_inject_before_move(state, move), move, trace_mode=True)
 
-    found = list(positions(games.get_initial_state(name), games.get_moves(name), winner, replay))
+    game_positions = list(positions(games.get_initial_state(game_id), games.get_moves(game_id), winner, replay))
     games.close()
-    return found
+    return game_positions
 
 
 def main() -> None:
@@ -141,19 +141,19 @@ def main() -> None:
     parser.add_argument("number", type=int)
     parser.add_argument("--board-type", required=True)
     parser.add_argument("--num-players", type=int, required=True)
-    chosen = parser.parse_args()
-    line = line_of(chosen.file, chosen.number)
-    # The checkout's modules print to stdout as well.
+    args = parser.parse_args()
+    line = line_of(args.file, args.number)
+    # Redirect stdout, because the checkout's modules also print to it.
     output, sys.stdout = sys.stdout, sys.stderr
     with tempfile.TemporaryDirectory() as folder:
-        found = recorded(json.loads(line)) if line else []
-        if not found:
-            path, number = (Path(folder, "game.db"), 1) if line else (chosen.file, chosen.number)
-            found = replayed(path, line, chosen.board_type, chosen.num_players, number)
-    for position in found:
+        game_positions = recorded(json.loads(line)) if line else []
+        if not game_positions:
+            path, number = (Path(folder, "game.db"), 1) if line else (args.file, args.number)
+            game_positions = replayed(path, line, args.board_type, args.num_players, number)
+    for position in game_positions:
         output.write(json.dumps(position) + "\n")
     output.flush()
-    # Threads of the checkout's modules would keep the process for a while.
+    # Exit immediately, because threads started by the checkout's modules would delay a normal exit.
     os._exit(0)
 
 

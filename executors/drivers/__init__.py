@@ -1,1 +1,1 @@
-"""Where jobs run: on this machine, or on a host that has only an SSH server."""
+"""Drivers that run jobs on the local machine or on an agentless SSH host."""

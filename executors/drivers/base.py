@@ -1,12 +1,12 @@
-"""`Driver`: the machine on which the jobs of an agent run.
+"""The `Driver` interface, through which an agent runs jobs on a machine.
 
-    find -> has_ended                                                                        after a restart of the node
-    claim                                                                                    once for an agent
-    populate -> start -> (renew, stop, kill, force_kill)* -> wait -> collect -> clear        one job
+    find -> has_ended                                                                        after a node restart
+    claim                                                                                    once per agent
+    populate -> start -> (renew, stop, kill, force_kill)* -> wait -> collect -> clear        for each job
 
-A job directory is named by its path on this machine. The driver of another machine keeps that directory up to date with
-the one there: logs and progress while the program runs, and all that counts once it has ended. So who reads it need not
-know where the program runs.
+A job directory is identified by its local path. A driver for a remote machine mirrors the remote directory to that
+path: logs and progress while the job runs, and the results after it exits. Code that reads the directory therefore
+does not need to know where the job runs.
 """
 
 from __future__ import annotations
@@ -24,118 +24,121 @@ from statemachine.settings.templates import Template
 
 
 class Driver(Protocol):
-    """One machine. `stop`, `kill`, `force_kill` and `renew` return at once, the others may wait for the machine."""
+    """Runs jobs on one machine.
 
-    #: identifies the present boot of the machine
+    `stop`, `kill`, `force_kill` and `renew` return immediately. The other methods may wait for the machine.
+    """
+
+    #: Identifies the current boot of the machine.
     boot_id: str
 
     def is_reachable(self) -> bool:
-        """Whether the machine answers; while it does not, the agent sends no heartbeats."""
+        """Return whether the machine responds. The agent sends no heartbeats while the machine is unreachable."""
         ...
 
     def free_jobs(self) -> int:
-        """How many more jobs may start now, besides the limits of the machine's slots."""
+        """Return how many more jobs may start now. The machine's slot limits apply in addition."""
         ...
 
     def facts(self) -> host.HostFacts:
-        """What does not change while the agent runs. Blocks."""
+        """Return the machine properties that stay constant while the agent runs. This call blocks."""
         ...
 
     def disks(self) -> tuple[host.Disk, ...]:
-        """The disks on which jobs write, that of the machine first. Blocks."""
+        """Return the disks that jobs write to, starting with the disk of the driver's machine. This call blocks."""
         ...
 
     def load(self) -> host.Load | None:
-        """How busy the machine was since the last call; None when that is unknown."""
+        """Return the machine's load since the last call, or None if it is unknown."""
         ...
 
     async def claim(self, incarnation: int, held: Collection[Path]) -> None:
-        """Become the only agent that starts jobs there, and end all jobs but those in `held`.
+        """Take exclusive ownership of the machine, and kill all jobs except those in `held`.
 
-        Called once, after the agent has joined and before its first job. Raises OSError.
+        Called once, after the agent has joined the cluster and before it starts its first job. Raises OSError.
         """
         ...
 
     def program_context(self, folder: JobDir) -> ProgramContext:
-        """Where a program finds its job directory and Python, and the environment it starts from."""
+        """Return the job directory, Python interpreter and base environment as seen by the job's process."""
         ...
 
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        """Bring the job directory, the inputs and a packed checkpoint to where the program runs; may be cancelled.
+        """Set up the job directory, inputs and checkpoint archive on the machine that runs the job.
 
-        Raises NotInstalled and OSError.
+        This call may be cancelled. Raises NotInstalled and OSError.
         """
         ...
 
     async def start(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
     ) -> ProcessIdentity:
-        """Start the shim. `secrets` are variables of its program that no file may have.
+        """Start the shim. `secrets` are environment variables for the job that must never be written to a file.
 
-        Raises NotInstalled and OSError, and nothing runs then.
+        Raises NotInstalled and OSError, in which case no process is left running.
         """
         ...
 
     async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
-        """The live shim of a job; searched by its environment when the known pid is 0."""
+        """Return the job's running shim, if any. If the known PID is 0, search process environments for it."""
         ...
 
     async def has_ended(self, folder: Path) -> bool:
-        """Whether a job has an exit record."""
+        """Return whether the job has an exit record."""
         ...
 
     async def wait(self, folder: Path, process: ProcessIdentity) -> None:
-        """Return when the shim has ended."""
+        """Wait until the shim exits."""
         ...
 
     def stop(self, folder: Path, process: ProcessIdentity) -> None:
-        """Tell the shim to end its program with grace."""
+        """Signal the shim to stop its job gracefully."""
         ...
 
     def kill(self, folder: Path, process: ProcessIdentity) -> None:
-        """Tell the shim to end its program at once."""
+        """Signal the shim to kill its job immediately."""
         ...
 
     def force_kill(self, folder: Path, process: ProcessIdentity) -> None:
-        """Kill a shim that ignored `kill`, and its program."""
+        """Kill both the shim and its job. Use this if the shim ignored `kill`."""
         ...
 
     def renew(self, folder: Path, ends_at_s: float) -> None:
-        """Set the end of the lease, in seconds of this machine's boot-time clock. Raises OSError."""
+        """Set the lease expiry, in seconds on the local boot-time clock. Raises OSError."""
         ...
 
     async def end(self, folder: Path, process: ProcessIdentity) -> None:
-        """End a shim and its program, and return when they are gone."""
+        """Kill a shim and its job, and wait until both have exited."""
         ...
 
     async def end_leftovers(self, folder: Path) -> bool:
-        """Kill what is left of a job whose shim is gone; False when something survived."""
+        """Kill the remaining processes of a job whose shim has exited. Return False if any survived."""
         ...
 
     async def collect(self, folder: Path, template: Template) -> None:
-        """Bring what the ended program left into the job directory here, and kill what its shim could not.
+        """Fetch a finished job's outputs into the local job directory, and kill processes that its shim left behind.
 
-        Raises OSError when something that counts cannot be fetched completely.
+        Raises OSError if a required file cannot be fetched completely.
         """
         ...
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
-        """Pack the checkpoint of a running job into `SNAPSHOT` in its directory, unless its fingerprint is `previous`.
+        """Archive a running job's checkpoint as `SNAPSHOT` in the job directory, unless its fingerprint is `previous`.
 
         Raises OSError.
         """
         ...
 
     async def checkpoint(self, folder: JobDir) -> Path | None:
-        """The packed checkpoint of an ended job; None when its directory is on this machine. Raises OSError."""
+        """Return a finished job's checkpoint archive, or None if its checkpoint directory is local. Raises OSError."""
         ...
 
     def run_result_command(self, folder: Path, template: Template) -> bytes:
-        """Run the result command of the template and return what it prints; blocks. Raises NoResult."""
+        """Run the template's result command and return its output. This call blocks. Raises NoResult."""
         ...
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
-        """Delete all but the logs of a job; with a work id its checkpoint as well."""
+        """Delete a job's files except its logs. If `checkpoint` is a work item ID, delete that checkpoint too."""
         ...

@@ -1,4 +1,4 @@
-"""`LocalDriver`: runs jobs on this machine."""
+"""The driver that runs jobs on the local machine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from statemachine.settings.templates import Template
 
 
 class LocalDriver:
-    """Runs jobs as processes of this machine. `disk` has threads for large files, `starts` for starting processes."""
+    """Runs jobs as local processes. `disk` and `starts` are thread pools for large files and for job startup."""
 
     def __init__(self, data_dir: Path, disk: Executor, starts: Executor, boot_id: str = "") -> None:
         self.boot_id = boot_id or host.boot_id()
@@ -48,7 +48,7 @@ class LocalDriver:
         return host.load()
 
     async def claim(self, incarnation: int, held: Collection[Path]) -> None:
-        """Close the job directories to other users. No other agent has this data directory."""
+        """Make the job directories private to this user. No other agent shares this data directory."""
         process_control.private_dir(self._data_dir / "jobs")
 
     def program_context(self, folder: JobDir) -> ProgramContext:
@@ -57,12 +57,12 @@ class LocalDriver:
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        making = asyncio.ensure_future(on_thread(self._starts, folder.populate, files, template))
+        populate_task = asyncio.ensure_future(on_thread(self._starts, folder.populate, files, template))
         try:
-            await asyncio.shield(making)
+            await asyncio.shield(populate_task)
         except asyncio.CancelledError:
-            # A thread cannot be cancelled, and until it ends the directory must not be touched.
-            await asyncio.wait([making])
+            # A thread cannot be cancelled, and the caller must not touch the directory until the thread finishes.
+            await asyncio.wait([populate_task])
             raise
 
     async def start(

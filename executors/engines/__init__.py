@@ -1,1 +1,1 @@
-"""Engine names, modes and weights, and the protocols of the show and play programs."""
+"""Engine names, self-play modes, heuristic weights, and the protocols of the `[show]` and `[play]` commands."""

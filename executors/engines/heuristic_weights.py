@@ -1,8 +1,8 @@
-"""The weights of a heuristic, as programs read them: JSON, in a file or as a parameter itself.
+"""The JSON format of heuristic weights, which are passed to a job as a file or as a parameter value.
 
     {"profiles": {"best": {"weights": {"centre": 1.25, "build": 0.5}}}}
 
-It is the form that the scripts of a RingRift checkout take. Importable without numpy.
+The scripts of a RingRift checkout accept the same format. This module can be imported without numpy.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from msgspec import Struct
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Dimension
 
-#: the name of the weights in a file
+#: Name of the profile that holds the weights.
 PROFILE = "best"
-#: the file that a search leaves, and the parameter with its text
+#: Name of the file that a weight search produces, and of the parameter that contains its text.
 FILE = "weights.json"
 MOST = 1_000_000
-#: what the heuristics of known programs weigh, by the end of the argument that names the program, and where a search
-#: looks for better weights. `start` is what the heuristic plays with by itself
+#: Heuristic features and their search ranges for each known program, keyed by the suffix of the argument that
+#: identifies the program. `start` is the heuristic's default weight.
 KNOWN: Mapping[str, tuple[Dimension, ...]] = {
     "executors.workloads.evaluation": (
         Dimension("centre", "0", "4", start="1"),
@@ -49,22 +49,22 @@ _decode = msgspec.json.Decoder(_File).decode
 
 
 def known(argv: tuple[str, ...]) -> tuple[Dimension, ...]:
-    """What the heuristic of a program weighs, by its command line; nothing of an unknown program."""
-    return next((space for end, space in KNOWN.items() if any(text.endswith(end) for text in argv)), ())
+    """Return the heuristic's search space for a command line, or an empty tuple if the program is unknown."""
+    return next((space for suffix, space in KNOWN.items() if any(text.endswith(suffix) for text in argv)), ())
 
 
 def encode(weights: Mapping[str, str]) -> str:
-    """The text of weights that are given as decimals. Raises ValueError."""
+    """Encode weights, given as decimal strings, as JSON. Raises ValueError."""
     profile = _Profile({name: float(value) for name, value in weights.items()})
     return msgspec.json.encode(_File({PROFILE: profile})).decode()
 
 
 def decode(text: bytes | str) -> dict[str, float]:
-    """Weights by their names. Raises ValueError."""
+    """Decode JSON into a mapping from feature name to weight. Raises ValueError."""
     try:
         weights = _decode(text).profiles[PROFILE].weights
     except (*UNDECODABLE, KeyError) as error:
-        raise ValueError(f"no weights: {error}") from error
-    if wrong := [name for name, value in weights.items() if not abs(value) <= MOST]:
-        raise ValueError(f"the weight {wrong[0]!r}, which is not between {-MOST} and {MOST}")
+        raise ValueError(f"no valid weights: {error}") from error
+    if out_of_range := [name for name, value in weights.items() if not abs(value) <= MOST]:
+        raise ValueError(f"an out-of-range weight {out_of_range[0]!r} (expected {-MOST} to {MOST})")
     return weights

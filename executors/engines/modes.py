@@ -1,6 +1,7 @@
-"""The engines that play selfplay, by their one name, and which program plays which.
+"""Canonical names of self-play engines, and the engines that each known program supports.
 
-A program that stands here is told an engine by its own word for it. Any other program gets what an item says.
+For a program listed here, the engine name is translated to that program's own spelling. Any other program receives the
+work item's value unchanged.
 """
 
 from __future__ import annotations
@@ -13,14 +14,14 @@ from msgspec import Struct
 from executors.engines.heuristic_weights import PROFILE
 from executors.text.suggestions import known_names
 
-#: `mixed` draws one of the others for each game, `diverse` one for each seat
+#: `mixed` picks one of the other engines at random for each game, and `diverse` picks one for each seat.
 ENGINES = (
     *("random", "heuristic", "nnue-guided", "maxn", "brs", "mcts", "gumbel-mcts", "policy-only"),
     *("nn-descent", "nn-minimax", "mixed", "diverse"),
 )
-#: the shipped template whose program plays all of them
+#: The bundled job template that supports every engine.
 EVERY_ENGINE = "engine-selfplay"
-#: what scripts and people also call them
+#: Alternative spellings that scripts and users use for the engines.
 _OTHER_NAMES = {
     "gumbel": "gumbel-mcts",
     **{f"{name}-only": name for name in ("random", "heuristic", "maxn", "brs", "mcts", "gumbel-mcts")},
@@ -28,21 +29,24 @@ _OTHER_NAMES = {
 
 
 class Program(Struct, frozen=True):
-    """What a selfplay program plays: its own word for each engine, and more words that it takes."""
+    """The engines that a self-play program supports.
+
+    `engines` maps canonical names to the program's spelling. `words` lists additional values that the program accepts.
+    """
 
     engines: Mapping[str, str]
     words: tuple[str, ...] = ()
-    #: arguments that give it weights of the heuristic, which lie in the input `weights`
+    #: Arguments that pass heuristic weights, from the input `weights`, to the program.
     weights: tuple[str, ...] = ()
 
     def word(self, engine: str) -> str | None:
-        """The program's word for an engine; None when it does not play it."""
+        """Return the program's name for an engine, or None if the program does not support it."""
         return engine if engine in self.words else self.engines.get(name_of(engine))
 
 
 _GUMBEL = Program({"gumbel-mcts": "gumbel-mcts"})
-#: by the end of the argument that names the program; where several play an engine, the first one should. Some scripts
-#: take more engines and let the heuristic play instead
+#: Known programs in order of preference, keyed by the suffix of the argument that identifies the program. Some scripts
+#: accept more engine names than are listed here, but fall back to the heuristic for them.
 PROGRAMS: Mapping[str, Program] = {
     "executors.workloads.selfplay": Program(
         {name: name for name in ("random", "heuristic", "policy-only", "gumbel-mcts", "mixed", "diverse")},
@@ -58,7 +62,7 @@ PROGRAMS: Mapping[str, Program] = {
     "scripts/run_multigame_gumbel_selfplay.py": _GUMBEL,
     "scripts/run_gpu_selfplay.py": Program(
         {"random": "random-only", "heuristic": "heuristic-only"},
-        # Without the last one the script only prefers the middle of the board.
+        # Without --use-heuristic, the script only prefers moves near the center of the board.
         weights=("--weights-file", "{weights}", "--weights-profile", PROFILE, "--use-heuristic"),
     ),
     "scripts/selfplay.py": Program({"heuristic": "heuristic-only"}),
@@ -66,48 +70,51 @@ PROGRAMS: Mapping[str, Program] = {
 
 
 def name_of(engine: str) -> str:
-    """The one name of an engine, however it is written; other words stay as they are."""
-    plain = engine.strip().lower().replace("_", "-")
-    name = _OTHER_NAMES.get(plain, plain)
+    """Return the canonical name for any spelling of an engine. Unknown names are returned unchanged."""
+    normalized = engine.strip().lower().replace("_", "-")
+    name = _OTHER_NAMES.get(normalized, normalized)
     return name if name in ENGINES else engine
 
 
 @lru_cache(1024)
 def program_of(argv: tuple[str, ...]) -> Program | None:
-    """The known program that a command line starts."""
-    return next((program for end, program in PROGRAMS.items() if any(text.endswith(end) for text in argv)), None)
+    """Return the known program that a command line runs, or None."""
+    return next((program for suffix, program in PROGRAMS.items() if any(text.endswith(suffix) for text in argv)), None)
 
 
 def unplayed(argv: tuple[str, ...], engine: str, players: Callable[[str], Iterable[str]] = lambda _: ()) -> str:
-    """Why a program does not play an engine, and which does; empty when it does, or when nobody can say.
+    """Return an error message if the program does not support `engine`, with the templates that do.
 
-    `players` finds the templates that play an engine.
+    Return an empty string if the engine is supported or the program is unknown. `players` returns the templates that
+    support a given engine.
     """
     program = program_of(argv)
     if program is None or not engine or program.word(engine) is not None:
         return ""
     name = name_of(engine)
     if name not in ENGINES:
-        return f"no engine is called {engine!r}{known_names(engine, ENGINES)}"
-    others = " or ".join(map(repr, players(name)))
-    others = others or f"the shipped template {EVERY_ENGINE!r} (ringrift-node workload adopt writes it)"
-    return f"its program plays {', '.join(program.engines)} and not {name}; {others} does"
+        return f"unknown engine {engine!r}{known_names(engine, ENGINES)}"
+    alternatives = " or ".join(map(repr, players(name)))
+    alternatives = alternatives or f"the bundled template {EVERY_ENGINE!r} (installed by ringrift-node workload adopt)"
+    return (
+        f"the program does not support the engine {name} (supported: {', '.join(program.engines)}); use {alternatives}"
+    )
 
 
 def rank(program: Program) -> int:
-    """The place of a known program: of several that play an engine, the first one should."""
+    """Return a known program's preference rank. If several programs support an engine, the lowest rank is used."""
     return [*PROGRAMS.values()].index(program)
 
 
 def told(argv: tuple[str, ...], params: Mapping[str, str]) -> Mapping[str, str]:
-    """Parameters with the engine as the program calls it."""
+    """Return the parameters with the engine name translated to the program's spelling."""
     program = program_of(argv)
     word = program.word(params["engine"]) if program is not None and "engine" in params else None
     return params if word is None else {**params, "engine": word}
 
 
 def played(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
-    """The name of the engine that a program plays with these parameters; empty when nobody can say."""
+    """Return the canonical name of the engine that a program uses with these parameters, or "" if it is unknown."""
     program = program_of(argv)
     if "engine" in params:
         return name_of(params["engine"])
@@ -115,7 +122,7 @@ def played(argv: tuple[str, ...], params: Mapping[str, str]) -> str:
 
 
 def weighing(argv: tuple[str, ...], params: Mapping[str, str]) -> tuple[str, ...]:
-    """The arguments that give a program weights of the heuristic; none where it does not play with it."""
+    """Return the arguments that pass heuristic weights to a program, or an empty tuple if it does not use them."""
     program = program_of(argv)
-    plays = played(argv, params) in ("heuristic", "mixed", "diverse")
-    return program.weights if program is not None and plays else ()
+    uses_heuristic = played(argv, params) in ("heuristic", "mixed", "diverse")
+    return program.weights if program is not None and uses_heuristic else ()

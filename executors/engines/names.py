@@ -1,10 +1,10 @@
-"""The players that the built-in evaluation program knows by name. Importable without numpy."""
+"""Player names that the built-in evaluation program recognizes. This module can be imported without numpy."""
 
 from __future__ import annotations
 
-#: they need no model
+#: Players that need no model.
 BASELINES = ("random", "heuristic")
-#: how a model is played: the argument that a number after the name sets, with its least and most
+#: Engines that can play a model. Each value is (argument, minimum, maximum) for the number in `ENGINE:NUMBER`.
 ENGINES: dict[str, tuple[str, float, float]] = {
     "policy-only": ("temperature", 0.01, 100.0),
     "gumbel-mcts": ("simulations", 1, 4096),
@@ -12,17 +12,17 @@ ENGINES: dict[str, tuple[str, float, float]] = {
 
 
 def read_engine(text: str) -> tuple[str, dict[str, float]]:
-    """Name and arguments of `gumbel-mcts` or `gumbel-mcts:64`. Raises ValueError with a sentence."""
+    """Parse `gumbel-mcts` or `gumbel-mcts:64` into an engine name and its arguments. Raises ValueError."""
     name, colon, number = text.partition(":")
     if name not in ENGINES:
-        raise ValueError(f"no engine plays a model as {name!r}; they are {', '.join(ENGINES)}")
+        raise ValueError(f"unknown engine {name!r} for a model; expected one of: {', '.join(ENGINES)}")
     if not colon:
         return name, {}
-    argument, least, most = ENGINES[name]
+    argument, minimum, maximum = ENGINES[name]
     try:
-        value = int(number) if isinstance(least, int) else float(number)
+        value = int(number) if isinstance(minimum, int) else float(number)
     except ValueError:
         value = -1
-    if not least <= value <= most:
-        raise ValueError(f"{text!r}: after {name} stands its {argument}, from {least:g} to {most:g}")
+    if not minimum <= value <= maximum:
+        raise ValueError(f"invalid engine {text!r}: the {argument} of {name} must be from {minimum:g} to {maximum:g}")
     return name, {argument: value}

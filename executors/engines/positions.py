@@ -1,9 +1,9 @@
-"""The positions of a game as people look at them: what programs that read games print, one JSON object a line.
+"""The display format for game positions. A `[show]` command prints one JSON object per position, one per line.
 
     {"board": ["...", ".1.", "2.."], "player": 1, "move": [[0, 0]], "policy": [[0, 0, 0.9], [0, 2, 0.1]],
      "value": [0.7, 0.3]}
 
-Nothing here knows the rules of any game.
+This module is independent of the rules of any game.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 
 from statemachine.errors import UNDECODABLE
 
-#: of one game
+#: Limits for one game.
 MAX_POSITIONS, MAX_BYTES = 5_000, 8 * 1024 * 1024
 EMPTY, OUTSIDE = ".", " "
 
@@ -27,56 +27,57 @@ Words = Annotated[str, Meta(max_length=500)]
 
 
 class Position(Struct, frozen=True, omit_defaults=True):
-    """A position before its move; the last one of a game has no move, and its value is the result.
+    """A position and the move played from it. The final position has no move, and its value is the game result.
 
-    Cells are named by row and column, counted from 0 at the top left of `board`.
+    Cells are addressed by row and column, starting from 0 at the top left of `board`.
     """
 
-    #: lines from the top, a character a cell: a space where there is none, a dot if it is empty, 1 to 9 a piece of that
-    #: player, a to i a small mark of player 1 to 9, A to I ground that is theirs
+    #: Board rows from top to bottom, with one character per cell. A space is outside the board and a dot is an empty
+    #: cell. For players 1 to 9, the digits 1-9 are pieces, a-i are markers, and A-I are territory.
     board: Annotated[tuple[Annotated[str, Meta(max_length=256)], ...], Meta(min_length=1, max_length=256)]
-    #: in `hex` each column stands half a cell lower than the one on its left; `text` shows the lines as they are
+    #: With `hex`, each column is drawn half a cell lower than the column to its left. With `text`, the rows are shown
+    #: verbatim.
     grid: Literal["square", "hex", "text"] = "square"
-    #: what is written on a cell, such as the height of a stack
+    #: Text to draw on cells, such as the height of a stack.
     labels: tuple[tuple[Row, Column, Annotated[str, Meta(max_length=4)]], ...] = ()
-    #: whose turn it is, from 1
+    #: The player to move, starting from 1.
     player: Annotated[int, Meta(ge=0, le=9)] = 0
-    #: the cells of the move that was played here, the last one where it ends
+    #: The cells of the move that was played from this position. The last cell is the destination.
     move: tuple[tuple[Row, Column], ...] = ()
-    #: what to say of the move
+    #: A description of the move.
     text: Words = ""
-    #: how much the program believed in moves, by the cells where they end
+    #: Move probabilities, by destination cell.
     policy: tuple[tuple[Row, Column, Share], ...] = ()
-    #: what each player was expected to score, from 0 to 1
+    #: Each player's expected score, from 0 to 1.
     value: Annotated[tuple[Share, ...], Meta(max_length=9)] = ()
 
 
-class NoPositions(Exception):  # noqa: N818 - an answer
-    """Why what a program printed is no game, in a sentence."""
+class NoPositions(Exception):  # noqa: N818
+    """The output of a `[show]` command is not a valid game. The message gives the reason."""
 
 
 _decode = msgspec.json.Decoder(Position).decode
 
 
-def read(printed: bytes) -> tuple[Position, ...]:
-    """The positions of one game. Raises NoPositions."""
-    lines = [line for line in printed.splitlines() if line.strip()]
+def read(output: bytes) -> tuple[Position, ...]:
+    """Parse the positions of one game. Raises NoPositions."""
+    lines = [line for line in output.splitlines() if line.strip()]
     if not lines:
-        raise NoPositions("its program printed no positions")
+        raise NoPositions("the program printed no positions")
     if len(lines) > MAX_POSITIONS:
-        raise NoPositions(f"its program printed {len(lines)} positions; at most {MAX_POSITIONS} are shown")
-    found = []
+        raise NoPositions(f"the program printed {len(lines)} positions, but the limit is {MAX_POSITIONS}")
+    positions = []
     for number, line in enumerate(lines, 1):
         try:
-            found.append(_decode(line))
+            positions.append(_decode(line))
         except UNDECODABLE as error:
-            begin = line[:80].decode("utf-8", "replace")
-            raise NoPositions(f"line {number} of what its program printed is no position: {error}: {begin}") from None
-    return tuple(found)
+            excerpt = line[:80].decode("utf-8", "replace")
+            raise NoPositions(f"line {number} of the program's output is not a position: {error}: {excerpt}") from None
+    return tuple(positions)
 
 
 def result(last: Position) -> str:
-    """How a game ended, by the value of its last position; empty when nothing says it."""
+    """Describe the game result based on the value of the final position. Return "" if the result is unknown."""
     if last.move or not last.value:
         return ""
     best = max(last.value)
@@ -87,27 +88,27 @@ def result(last: Position) -> str:
 
 
 def as_text(position: Position) -> list[str]:
-    """The board in lines, with the move in brackets. A column of hexagons is half a line lower than the one before."""
+    """Render the board as text lines, with the move in brackets. Hexagonal columns are offset by half a cell."""
     if position.grid == "text":
         return list(position.board)
-    written = {(row, column): text for row, column, text in position.labels}
-    wide = 1 + max(map(len, written.values()), default=0)
+    labels = {(row, column): text for row, column, text in position.labels}
+    width = 1 + max(map(len, labels.values()), default=0)
     move = set(position.move)
     step = 2 if position.grid == "hex" else 1
     columns = max(map(len, position.board))
-    lines = [[" " * (wide + 2)] * columns for _ in range(step * len(position.board) + (columns if step == 2 else 0))]
+    lines = [[" " * (width + 2)] * columns for _ in range(step * len(position.board) + (columns if step == 2 else 0))]
     for row, cells in enumerate(position.board):
         for column, cell in enumerate(cells):
             if cell != OUTSIDE:
-                shown = f"{cell}{written.get((row, column), '')}".center(wide)
+                content = f"{cell}{labels.get((row, column), '')}".center(width)
                 line = step * row + (column if step == 2 else 0)
-                lines[line][column] = f"[{shown}]" if (row, column) in move else f" {shown} "
+                lines[line][column] = f"[{content}]" if (row, column) in move else f" {content} "
     return _trimmed(["".join(line).rstrip() for line in lines])
 
 
 def _trimmed(lines: Sequence[str]) -> list[str]:
-    """Without empty lines at both ends, and without the margin that all have."""
-    full = [at for at, line in enumerate(lines) if line]
-    kept = lines[full[0] : full[-1] + 1] if full else []
-    margin = min((len(line) - len(line.lstrip()) for line in kept if line), default=0)
-    return [line[max(margin - 1, 0) :] for line in kept]
+    """Remove leading and trailing blank lines, and the common indentation."""
+    non_blank = [index for index, line in enumerate(lines) if line]
+    content_lines = lines[non_blank[0] : non_blank[-1] + 1] if non_blank else []
+    margin = min((len(line) - len(line.lstrip()) for line in content_lines if line), default=0)
+    return [line[max(margin - 1, 0) :] for line in content_lines]

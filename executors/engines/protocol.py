@@ -1,12 +1,12 @@
-"""What a program is asked and answers while people play against a model, a JSON object a line.
+"""The protocol of a `[play]` command, which lets a user play against a model. Each message is one line of JSON.
 
-    asked    {"moves": ["b2", "a1"]}                  all moves of the game so far
-    answers  {"board": ["2..", ".1.", "..."], "player": 1, "moves": {"c1": [[0, 2]], "c3": [[2, 2]]}, "choice": "c1",
-              "policy": [[0, 2, 0.9], [2, 2, 0.1]], "value": [0.7, 0.3]}
-    or       {"error": "b2 is taken"}                 where a move is not possible
+    request   {"moves": ["b2", "a1"]}                  all moves of the game so far
+    response  {"board": ["2..", ".1.", "..."], "player": 1, "moves": {"c1": [[0, 2]], "c3": [[2, 2]]}, "choice": "c1",
+               "policy": [[0, 2, 0.9], [2, 2, 0.1]], "value": [0.7, 0.3]}
+    or        {"error": "b2 is taken"}                 if a move is illegal
 
-An answer is a position as programs print them that show games, with the moves that are possible in it. Without any the
-game is over, and its value is the result.
+A response is a position in the format of a `[show]` command, plus its legal moves. If there are no legal moves, the
+game is over and `value` is the result.
 """
 
 from __future__ import annotations
@@ -20,33 +20,33 @@ from msgspec import Meta, Struct
 from executors.engines.positions import Column, Position, Row
 from statemachine.errors import UNDECODABLE
 
-#: of one game, and of one answer
+#: Maximum number of moves in a game, and maximum size of a response.
 MAX_MOVES, MAX_BYTES = 5_000, 1024 * 1024
 
 Move = Annotated[str, Meta(min_length=1, max_length=100)]
 
 
 class Turn(Position, frozen=True, omit_defaults=True):
-    """A position in which somebody is to move, or the end of a game."""
+    """A position with its legal moves, or the final position of a game."""
 
-    #: what is possible, by name: the cells that a person picks for it, one after the other
+    #: Legal moves by name. Each value lists the cells that the user selects, in order, to make the move.
     moves: dict[Move, tuple[tuple[Row, Column], ...]] = {}
-    #: what the model would play
+    #: The move that the model would play.
     choice: str = ""
 
 
 class _Answer(Struct):
-    """What tells a refusal from a position."""
+    """The field that distinguishes an error response from a position."""
 
     error: Annotated[str, Meta(max_length=2_000)] = ""
 
 
 class BadMove(Exception):  # noqa: N818 - an answer
-    """Why a move is not possible, in a sentence."""
+    """A move is illegal. The message gives the reason."""
 
 
 class NoTurn(Exception):  # noqa: N818 - an answer
-    """Why a program gives no answer, in a sentence."""
+    """The `[play]` command gave no valid response. The message gives the reason."""
 
 
 _refusal = msgspec.json.Decoder(_Answer).decode
@@ -54,21 +54,21 @@ _turn = msgspec.json.Decoder(Turn).decode
 
 
 def question(moves: Sequence[str]) -> bytes:
-    """The line that asks for the position after these moves."""
+    """Encode the request for the position after `moves`."""
     return msgspec.json.encode({"moves": moves}) + b"\n"
 
 
 def read(line: bytes) -> Turn:
-    """The answer in a line. Raises BadMove and NoTurn."""
+    """Parse a response line. Raises BadMove and NoTurn."""
     try:
-        if refused := _refusal(line).error:
-            raise BadMove(refused)
+        if move_error := _refusal(line).error:
+            raise BadMove(move_error)
         turn = _turn(line)
     except UNDECODABLE as error:
-        begin = line[:80].decode("utf-8", "replace").strip()
-        raise NoTurn(f"its program printed no answer to a position: {error}: {begin}") from None
+        excerpt = line[:80].decode("utf-8", "replace").strip()
+        raise NoTurn(f"the program's response is not a valid position: {error}: {excerpt}") from None
     if turn.moves and not turn.player:
-        raise NoTurn("its program does not say whose turn it is; `player` counts from 1")
+        raise NoTurn("the program's response does not specify the player to move; set `player`, starting from 1")
     if turn.moves and turn.choice not in turn.moves:
-        raise NoTurn(f"its program would play {turn.choice!r}, which is not among its `moves`")
+        raise NoTurn(f"the program chose the move {turn.choice!r}, which is not listed in its `moves`")
     return turn

@@ -1,6 +1,7 @@
-"""Players whom a version of the project's code plays: ``SHA256@version:1a2b3c4d5e6f``, with digits of the packed file.
+"""Players that run a model with a specific code version, named ``SHA256@version:1a2b3c4d5e6f``.
 
-The `[play]` programs of the versions play such a match. Importable without numpy.
+The suffix is a prefix of the code archive's digest. Matches between such players use the `[play]` command of each
+version. This module can be imported without numpy.
 """
 
 from __future__ import annotations
@@ -10,31 +11,31 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 ENGINE = "version:"
-#: of a version's digest, in the name of a player
+#: Number of hex digits of the version's digest in a player name.
 DIGITS = 12
-#: the template of such matches
+#: The job template for matches between code versions.
 TEMPLATE = "version-match"
-#: groups of games in one evaluation: programs that play people think about one position at a time
+#: Groups of games per evaluation job. The number is small because a `[play]` command searches one position at a time.
 GROUPS = 5
 
 
 def player(model: str, version: str) -> str:
-    """The whole name of a model as the version with this digest plays it."""
+    """Return the player name for a model that is run by the code version with the given digest."""
     return f"{model}@{ENGINE}{version[:DIGITS]}"
 
 
 def version_of(participant: str) -> str:
-    """The first digits of the version that plays it; empty for any other participant."""
+    """Return the digest prefix of a participant's code version, or "" if it does not specify a version."""
     engine = participant.partition("@")[2] if model_of(participant) else ""
     return engine.removeprefix(ENGINE) if engine.startswith(ENGINE) else ""
 
 
 def template() -> Template:
-    """The program of such matches. The node that runs it fills in `sides`."""
-    words = ("--sides", "{sides}", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--seed", "{seed}")
+    """Return the job template for matches between code versions. The node that runs the job fills in `sides`."""
+    arguments = ("--sides", "{sides}", "--a", "{a}", "--b", "{b}", "--groups", "{groups}", "--seed", "{seed}")
     return Template(
-        argv=("{python}", "-m", "executors.agent.version_match", *words, "--players", "{players}"),
+        argv=("{python}", "-m", "executors.agent.version_match", *arguments, "--players", "{players}"),
         defaults={"sides": ""},
         progress=r"^(?P<games>\d+) of (?P<games_total>\d+) games$",
-        needs=Needs(cpu_slots=1),  # one of the two thinks at a time
+        needs=Needs(cpu_slots=1),  # Only one side searches at a time.
     )

@@ -1,12 +1,12 @@
-"""How much is in a file, as the rule of a template counts it.
+"""Counts the records in an output file, as specified by an output rule of a job template.
 
     lines         complete lines
-    rows:TABLE    rows of a SQLite table, after its write-ahead log was merged into the file;
-                  with :COLUMN=VALUE those of them that have this value
-    npz:ARRAY     the first axis of an array of an NPZ file, from its header
-    json:KEY      a whole number in a JSON object, at any depth; A.B is the B in an A
+    rows:TABLE    rows of a SQLite table, after merging the write-ahead log into the database;
+                  append :COLUMN=VALUE to count only matching rows
+    npz:ARRAY     length of the first axis of an array in an NPZ file, read from its header
+    json:KEY      an integer in a JSON object, at any depth; A.B means key B inside key A
 
-The functions raise Uncountable with the reason; none reads a whole file into memory.
+The functions raise Uncountable with the reason. They never read a large file into memory in full.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ MAX_HEADER_BYTES = 64 * 1024
 
 
 class Uncountable(Exception):  # noqa: N818
-    """A file has another format than its rule says, or is incomplete."""
+    """A file is incomplete, or does not have the format that its output rule specifies."""
 
 
-def count(path: Path, how: str) -> int:
-    """Count in a file as a rule says (see above). Raises Uncountable and OSError."""
-    kind, _, what = how.partition(":")
+def count(path: Path, method: str) -> int:
+    """Count the records in a file with one of the methods in the module docstring. Raises Uncountable and OSError."""
+    kind, _, argument = method.partition(":")
     match kind:
         case "lines":
             return count_lines(path)
         case "rows":
-            return count_rows(path, what)
+            return count_rows(path, argument)
         case "npz":
-            return count_axis(path, what)
+            return count_axis(path, argument)
         case "json":
-            return read_number(path, what)
-    raise Uncountable(f"{how!r} is no way to count")
+            return read_number(path, argument)
+    raise Uncountable(f"unknown count method {method!r}")
 
 
 def count_lines(path: Path) -> int:
-    """Complete lines; a last line without a newline does not count."""
+    """Count complete lines. A last line without a newline is ignored."""
     total = 0
     with path.open("rb") as file:
         while chunk := file.read(CHUNK_BYTES):
@@ -56,96 +56,100 @@ def count_lines(path: Path) -> int:
 
 
 def cut_torn_line(path: Path) -> None:
-    """Remove an incomplete last line, which a killed program leaves."""
+    """Remove an incomplete last line, such as one left by a killed process."""
     with path.open("rb+") as file:
-        at = size = file.seek(0, 2)
-        while at > 0:
-            start = max(at - CHUNK_BYTES, 0)
+        offset = size = file.seek(0, 2)
+        while offset > 0:
+            start = max(offset - CHUNK_BYTES, 0)
             file.seek(start)
-            end = file.read(at - start).rfind(b"\n")
+            end = file.read(offset - start).rfind(b"\n")
             if end >= 0:
                 if start + end + 1 < size:
                     file.truncate(start + end + 1)
                 return
-            at = start
+            offset = start
         file.truncate(0)
 
 
-def count_rows(path: Path, what: str) -> int:
-    """Rows of a table. The write-ahead log that a killed program leaves is merged into the file first."""
-    table, _, condition = what.partition(":")
-    column, _, wanted = condition.partition("=")
-    which = f" WHERE CAST({quoted(column)} AS TEXT) = ?" if column else ""
+def count_rows(path: Path, spec: str) -> int:
+    """Count the rows of a table, after merging any write-ahead log that a killed process left behind."""
+    table, _, condition = spec.partition(":")
+    column, _, value = condition.partition("=")
+    where_clause = f" WHERE CAST({quoted(column)} AS TEXT) = ?" if column else ""
     try:
         with contextlib.closing(sqlite3.connect(path, timeout=5.0)) as database:
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
             database.execute("PRAGMA journal_mode=DELETE")
-            query = f"SELECT count(*) FROM {quoted(table)}{which}"  # noqa: S608 - names are quoted
-            (found,) = database.execute(query, (wanted,) if column else ()).fetchone()
+            query = f"SELECT count(*) FROM {quoted(table)}{where_clause}"  # noqa: S608 - names are quoted
+            (row_count,) = database.execute(query, (value,) if column else ()).fetchone()
     except sqlite3.Error as error:
-        raise Uncountable(f"SQLite says: {error}") from error
-    return int(found)
+        raise Uncountable(f"SQLite error: {error}") from error
+    return int(row_count)
 
 
 def count_axis(path: Path, array: str) -> int:
-    """The length of an array's first axis. The checksums of the archive are verified."""
+    """Return the length of an array's first axis, after verifying the archive's checksums."""
     try:
         with zipfile.ZipFile(path) as archive:
-            if (torn := archive.testzip()) is not None:
-                raise Uncountable(f"its member {torn} is torn")
+            if (corrupt_member := archive.testzip()) is not None:
+                raise Uncountable(f"the archive member {corrupt_member} is corrupt")
             with archive.open(f"{array}.npy") as member:
                 shape = _shape(member.read(MAX_HEADER_BYTES))
     except KeyError as error:
-        raise Uncountable(f"it has no array {array!r}") from error
-    # NotImplementedError: unknown compression; SyntaxError: the header is no literal.
+        raise Uncountable(f"the archive has no array {array!r}") from error
+    # NotImplementedError means an unknown compression method. SyntaxError means that the header is not a literal.
     except (zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, ValueError, SyntaxError) as error:
-        raise Uncountable(f"it is no NPZ file: {error}") from error
+        raise Uncountable(f"invalid NPZ file: {error}") from error
     return shape[0] if shape else 1
 
 
 def _shape(head: bytes) -> tuple[int, ...]:
-    """The shape in an NPY header: magic, version, length, a Python dict as text."""
+    """Parse the shape from an NPY header, which consists of magic bytes, version, length and a Python dict literal."""
     if head[:6] != b"\x93NUMPY" or len(head) < 8:
-        raise ValueError("an array without NumPy's magic bytes")
+        raise ValueError("the array does not start with NumPy's magic bytes")
     width = 2 if head[6] == 1 else 4
     length = int.from_bytes(head[8 : 8 + width], "little")
     text = head[8 + width : 8 + width + length].decode("latin-1")
     try:
         shape = ast.literal_eval(text.strip()).get("shape")
-    except (RecursionError, MemoryError, TypeError, AttributeError):  # the parser raises MemoryError for deep nesting
-        raise ValueError("an array whose header is not a plain dictionary") from None
+    except (RecursionError, MemoryError, TypeError, AttributeError):  # Deep nesting causes MemoryError.
+        raise ValueError("the array header is not a plain dictionary") from None
     if not isinstance(shape, tuple) or not all(isinstance(n, int) and n >= 0 for n in shape):
-        raise ValueError("an array without a shape")
+        raise ValueError("the array header has no valid shape")
     return shape
 
 
 def read_number(path: Path, key: str) -> int:
-    """A whole number in a JSON object."""
+    """Return the non-negative integer stored under `key` in a JSON file."""
     with path.open("rb") as file:
         raw = file.read(MAX_JSON_BYTES + 1)
     if len(raw) > MAX_JSON_BYTES:
-        raise Uncountable(f"it is larger than the {MAX_JSON_BYTES} bytes that are read")
+        raise Uncountable(f"the JSON file exceeds the limit of {MAX_JSON_BYTES} bytes")
     try:
-        numbers = {where: n for where, n in _numbers(json.loads(raw), "") if where == key or where.endswith(f".{key}")}
+        numbers = {
+            key_path: n
+            for key_path, n in _numbers(json.loads(raw), "")
+            if key_path == key or key_path.endswith(f".{key}")
+        }
     except ValueError as error:
-        raise Uncountable(f"it is no JSON: {error}") from error
+        raise Uncountable(f"invalid JSON: {error}") from error
     except RecursionError:
-        raise Uncountable("its JSON is nested too deeply") from None
-    depth = min((where.count(".") for where in numbers), default=0)
-    highest = [where for where in numbers if where.count(".") == depth]
-    if not highest:
-        raise Uncountable(f"it holds no whole number under {key!r}")
-    if len(highest) > 1 and key not in numbers:
-        raise Uncountable(f"it holds {key!r} in several places; say which: {', '.join(highest[:5])}")
-    return numbers[key if key in numbers else highest[0]]
+        raise Uncountable("the JSON is nested too deeply") from None
+    depth = min((key_path.count(".") for key_path in numbers), default=0)
+    shallowest = [key_path for key_path in numbers if key_path.count(".") == depth]
+    if not shallowest:
+        raise Uncountable(f"the JSON has no non-negative integer under {key!r}")
+    if len(shallowest) > 1 and key not in numbers:
+        raise Uncountable(f"the key {key!r} is ambiguous; specify one of: {', '.join(shallowest[:5])}")
+    return numbers[key if key in numbers else shallowest[0]]
 
 
-def _numbers(value: object, where: str) -> Iterator[tuple[str, int]]:
-    """The counts in nested JSON objects, with the dotted path of each."""
+def _numbers(value: object, key_path: str) -> Iterator[tuple[str, int]]:
+    """Yield (dotted path, value) for each non-negative integer in nested JSON objects."""
     if isinstance(value, dict):
         for name, inner in value.items():
-            yield from _numbers(inner, f"{where}.{name}" if where else name)
+            yield from _numbers(inner, f"{key_path}.{name}" if key_path else name)
     elif isinstance(value, float) and value.is_integer() and value >= 0:
-        yield where, int(value)
+        yield key_path, int(value)
     elif isinstance(value, int) and not isinstance(value, bool) and value >= 0:
-        yield where, value
+        yield key_path, value

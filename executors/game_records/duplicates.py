@@ -1,8 +1,8 @@
-"""Finds games that are copies of others: equal moves, under other ids and at other times.
+"""Detects duplicate games, which have the same moves but may have different IDs and timestamps.
 
-A program that ignores its seed plays the same games in every job. The rule `distinct` of a template says where a file
-has the moves of a game: `KEY` in the JSON object of a line, or `TABLE:GAME:MOVE`, the columns of a SQLite table with
-one row a move.
+A program that ignores its seed plays the same games in every job. The `distinct` field of a template's output rule
+specifies where the moves are stored: either `KEY` in each line's JSON object, or `TABLE:GAME:MOVE` for a SQLite table
+with one row per move.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from typing import Any
 from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 
-#: the metric of a job that names all its games by their moves
+#: Name of the job metric that holds a digest of the moves of all the job's games.
 MOVES = "moves"
-#: the newest items that are compared
+#: Number of recent work items to compare with.
 MAX_ITEMS = 5_000
-#: fields of a move that differ between equal ones
+#: Matches move fields, such as IDs and timestamps, that differ between otherwise identical moves.
 _VOLATILE = re.compile(r"^(?i:id)$|_id$|Id$|(?i:uuid|time)|^date|_at$|At$|_ms$|Ms$")
-_TOO_DEEP = "its JSON is nested too deeply"
+_TOO_DEEP = "the JSON is nested too deeply"
 
 
-def games_of(path: Path, where: str) -> Iterator[bytes]:
-    """A digest of the moves of each game in a file. Raises OSError, ValueError, KeyError and sqlite3.Error."""
-    if ":" in where:
+def games_of(path: Path, moves_location: str) -> Iterator[bytes]:
+    """Yield a digest of each game's moves in a file. Raises OSError, ValueError, KeyError and sqlite3.Error."""
+    if ":" in moves_location:
         with contextlib.closing(sqlite3.connect(path, timeout=5.0)) as database:
-            yield from in_database(database, where)
+            yield from in_database(database, moves_location)
         return
     with path.open("rb") as file:
         for line in file:
@@ -42,25 +42,25 @@ def games_of(path: Path, where: str) -> Iterator[bytes]:
                     game = json.loads(line)
                 except RecursionError:
                     raise ValueError(_TOO_DEEP) from None
-                yield digest(game[where])
+                yield digest(game[moves_location])
 
 
-def in_database(database: sqlite3.Connection, where: str, chosen: str = "") -> Iterator[bytes]:
-    """The same for a database; `chosen` is a query for the games that are meant, else all are."""
-    table, game, move = map(quoted, where.split(":"))
-    only = f"WHERE {game} IN ({chosen})" if chosen else ""
-    rows = database.execute(f"SELECT {game}, {move} FROM {table} {only} ORDER BY {game}, rowid")  # noqa: S608 - quoted
+def in_database(database: sqlite3.Connection, moves_location: str, game_query: str = "") -> Iterator[bytes]:
+    """Yield a digest of each game's moves in a database. If given, the subquery selects the game IDs to include."""
+    table, game, move = map(quoted, moves_location.split(":"))
+    where_clause = f"WHERE {game} IN ({game_query})" if game_query else ""
+    rows = database.execute(f"SELECT {game}, {move} FROM {table} {where_clause} ORDER BY {game}, rowid")  # noqa: S608 - quoted
     for _, moves in groupby(rows, key=lambda row: row[0]):
         texts = [text for _, text in moves]
         try:
             game_digest = digest([_loaded(text) for text in texts])
         except ValueError:
-            game_digest = digest(texts)  # like moves that are not JSON
+            game_digest = digest(texts)  # Hash the raw text, as for moves that are not JSON.
         yield game_digest
 
 
 def quoted(name: str) -> str:
-    """A name in SQL."""
+    """Quote a SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
@@ -72,7 +72,7 @@ def _loaded(text: Any) -> Any:
 
 
 def digest(moves: Any) -> bytes:
-    """Name a game by its moves. Raises ValueError if they are nested too deeply."""
+    """Return a digest of a game's moves. Raises ValueError if they are nested too deeply."""
     try:
         return hashlib.blake2b(json.dumps(_lasting(moves), sort_keys=True).encode(), digest_size=16).digest()
     except RecursionError:
@@ -80,19 +80,22 @@ def digest(moves: Any) -> bytes:
 
 
 def _lasting(value: Any) -> Any:
-    """A value without ids and times."""
+    """Return a copy of a JSON value without ID and timestamp fields."""
     if isinstance(value, dict):
         return {k: _lasting(v) for k, v in value.items() if not _VOLATILE.search(k)}
-    return [_lasting(one) for one in value] if isinstance(value, list) else value
+    return [_lasting(element) for element in value] if isinstance(value, list) else value
 
 
 def played_before(state: State, work: Work, moves: str) -> str:
-    """Which item had the same games, and what makes no difference to the program; empty when none had."""
-    for row in islice(reversed(state.work.values()), MAX_ITEMS):
-        same = row.status is WorkStatus.COMPLETED and row.spec.config == work.spec.config
-        if same and row.work != work.work and row.metrics.get(MOVES) == moves:
-            ours, theirs = work.spec.params, row.spec.params
-            differ = sorted(name for name in {*ours, *theirs} if ours.get(name) != theirs.get(name))
-            said = f"; {', '.join(differ)} made no difference to the program" if differ else ""
-            return f"its games are those of {row.work}, move by move, and count once{said}"
+    """Return an error message if another completed work item produced the same games, or "" otherwise.
+
+    The message lists the parameters that differed between the items, because they had no effect on the games.
+    """
+    for other in islice(reversed(state.work.values()), MAX_ITEMS):
+        is_comparable = other.status is WorkStatus.COMPLETED and other.spec.config == work.spec.config
+        if is_comparable and other.work != work.work and other.metrics.get(MOVES) == moves:
+            params, other_params = work.spec.params, other.spec.params
+            differing = sorted(name for name in {*params, *other_params} if params.get(name) != other_params.get(name))
+            detail = f"; changing {', '.join(differing)} had no effect on the games" if differing else ""
+            return f"the games have the same moves as those of {other.work} and are not counted again{detail}"
     return ""

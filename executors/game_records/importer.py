@@ -1,7 +1,7 @@
-"""Files of games that were played elsewhere: how many of a config each has, and what is left out of it.
+"""Inspects game files for import: counts the games of a config, and determines which games to skip.
 
-The template of a config's selfplay says how its files are counted. Where it says nothing of a format, games are the
-rows of the table `games`, the lines of JSON, or those of the built-in programs.
+The config's self-play template specifies how files are counted. If it has no rule for a format, the defaults are the
+rows of the `games` table, the lines of a JSON Lines file, or the games in a built-in workload's NPZ shard.
 """
 
 from __future__ import annotations
@@ -28,25 +28,28 @@ from executors.text import files as text_files
 from statemachine.settings.templates import OutputRule
 from statemachine.types import Output
 
-#: why games are left out
+#: Reasons for skipping a game. These strings are keys in the CLI's JSON output.
 OTHER, COPIES, EMPTY, BROKEN = "of another config", "copies of others", "without moves", "unreadable"
-#: read at the beginning of a file to know its format
+#: Number of bytes to read from the start of a file to detect its format.
 HEAD_BYTES = 4096
-#: where RingRift's databases and lines have the moves of a game
+#: Location of a game's moves in RingRift databases and JSON Lines files.
 MOVES = {"rows": "game_moves:game_id:move_json", "lines": "moves"}
 
 
 class NoGames(Exception):  # noqa: N818 - an answer
-    """Why a file cannot be used, in a sentence without its end."""
+    """A file cannot be imported. The message gives the reason and has no final period."""
 
 
 class Unknown(NoGames):
-    """Nothing says how its games are counted."""
+    """No rule specifies how to count the games in the file."""
 
 
 @dataclass(frozen=True)
 class GameFile:
-    """What a file has; `path` is the file to take, a copy where something was left out or not yet written back."""
+    """The result of inspecting a game file.
+
+    `path` is the file to upload. It is a copy if lines were filtered or a write-ahead log had to be merged.
+    """
 
     path: Path
     games: int
@@ -54,15 +57,16 @@ class GameFile:
 
 
 def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes], folder: Path) -> GameFile:
-    """Count the games of a config in a file, without a change to it. Raises NoGames.
+    """Count the games of a config in a file, without modifying the file. Raises NoGames.
 
-    `rules` are those of the template, `seen` the games that were found before, and copies are written to `folder`.
+    `rules` are the template's output rules, and `seen` holds the digests of the games found so far. Any copy of the
+    file is written to `folder`.
     """
     try:
         with path.open("rb") as file:
             head = file.read(HEAD_BYTES)
         if not head.strip():
-            raise NoGames("it is empty")
+            raise NoGames("the file is empty")
         kind = _format(head)
         rule = _rule(path, kind, rules)
         if kind == "rows":
@@ -71,18 +75,20 @@ def read(path: Path, config: str, rules: Sequence[OutputRule], seen: set[bytes],
             return _lines(path, config, rule, seen, folder / path.name, text_files.encoding_of(head))
         if rule is not None:
             return GameFile(path, file_counts.count(path, rule.count), {})
-        if kind == "npz" and (found := shard(path)):
-            played, games = found
-            return GameFile(path, games if played == config else 0, {} if played == config else {OTHER: games})
+        if kind == "npz" and (shard_info := shard(path)):
+            shard_config, games = shard_info
+            return GameFile(
+                path, games if shard_config == config else 0, {} if shard_config == config else {OTHER: games}
+            )
     except (OSError, UnicodeError) as error:
         raise NoGames(getattr(error, "strerror", None) or str(error)) from error
     except (file_counts.Uncountable, sqlite3.Error) as error:
-        raise NoGames(f"it cannot be counted: {error}") from error
-    raise Unknown("nothing says how its games are counted")
+        raise NoGames(f"cannot count the games: {error}") from error
+    raise Unknown("no output rule specifies how to count the games in this file")
 
 
 def _format(head: bytes) -> str:
-    """As rules call it; empty for one that none knows."""
+    """Return the count method for the file's format ("rows", "npz" or "lines"), or "" if it is unknown."""
     if head.startswith(b"SQLite format 3\0"):
         return "rows"
     if head.startswith(b"PK"):
@@ -91,64 +97,64 @@ def _format(head: bytes) -> str:
 
 
 def _rule(path: Path, kind: str, rules: Sequence[OutputRule]) -> OutputRule | None:
-    """The rule for a file, best one that fits both its format and its name."""
+    """Return the output rule for a file, preferring a rule that matches both its format and its name."""
 
     def fit(rule: OutputRule) -> tuple[bool, bool]:
         return rule.count.partition(":")[0] == kind, PurePath(path.name).match(PurePath(rule.glob).name)
 
-    counting = [rule for rule in rules if rule.kind == "games" and rule.count and any(fit(rule))]
-    return max(counting, key=fit, default=None)
+    candidates = [rule for rule in rules if rule.kind == "games" and rule.count and any(fit(rule))]
+    return max(candidates, key=fit, default=None)
 
 
 def _wanted(config: str) -> dict[str, str]:
-    """What RingRift's databases and lines say of each game of a config, by the name there."""
+    """Return the field values that identify a config's games in RingRift databases and JSON Lines files."""
     board = board_of(config)
     return {"board_type": board["board"], "num_players": board["players"]} if board else {}
 
 
 def _lines(path: Path, config: str, rule: OutputRule | None, seen: set[bytes], copy: Path, encoding: str) -> GameFile:
-    """Write the lines that count to `copy`. Without a rule for the moves a line may be of any format."""
-    wanted = _wanted(config)
+    """Write the accepted lines to `copy`. If the rule does not locate the moves, lines may have any format."""
+    expected_fields = _wanted(config)
     strict = rule is None or bool(rule.distinct)
-    where = rule.distinct if rule else MOVES["lines"]
-    games, left = 0, Counter[str]()
-    with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as kept:
+    moves_key = rule.distinct if rule else MOVES["lines"]
+    games, skipped = 0, Counter[str]()
+    with path.open(encoding=encoding, errors="replace") as source, copy.open("w", encoding="utf-8") as output:
         for line in filter(str.strip, source):
-            wrong = _why_left_out(_object(line), wanted, where, seen, strict=strict)
-            if wrong:
-                left[wrong] += 1
+            skip_reason = _why_left_out(_object(line), expected_fields, moves_key, seen, strict=strict)
+            if skip_reason:
+                skipped[skip_reason] += 1
             else:
                 games += 1
-                kept.write(line.rstrip("\n") + "\n")
-    return GameFile(copy, games, left)
+                output.write(line.rstrip("\n") + "\n")
+    return GameFile(copy, games, skipped)
 
 
 def _object(line: str) -> dict[str, Any] | None:
     try:
-        found = json.loads(line)
+        value = json.loads(line)
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, dict) else None
+    return value if isinstance(value, dict) else None
 
 
 def _why_left_out(
     game: dict[str, Any] | None,
-    wanted: Mapping[str, str],
-    where: str,
+    expected_fields: Mapping[str, str],
+    moves_key: str,
     seen: set[bytes],
     *,
     strict: bool,
 ) -> str:
     if game is None:
         return BROKEN if strict else ""
-    if any(str(game.get(name, value)).lower() != value for name, value in wanted.items()):
+    if any(str(game.get(name, value)).lower() != value for name, value in expected_fields.items()):
         return OTHER
     if not strict:
         return ""
-    if not game.get(where):
+    if not game.get(moves_key):
         return EMPTY
     try:
-        moves = duplicates.digest(game[where])
+        moves = duplicates.digest(game[moves_key])
     except ValueError:
         return BROKEN
     if moves in seen:
@@ -160,35 +166,36 @@ def _why_left_out(
 def _database(
     path: Path, config: str, rule: OutputRule | None, seen: set[bytes], folder: Path, *, logged: bool
 ) -> GameFile:
-    """Count in a database. One with a write-ahead log is copied, since its newest games may be in the log."""
-    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)) as found:
+    """Count the games in a database. A database in WAL mode is copied, because its newest games may be in the log."""
+    with contextlib.closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, timeout=5.0)) as database:
         if logged:
             path = folder / path.name
             with contextlib.closing(sqlite3.connect(path)) as copy:
-                found.backup(copy)
+                database.backup(copy)
                 copy.execute("PRAGMA journal_mode=DELETE")
-        tables = {name for (name,) in found.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+        tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         table, _, condition = (rule.count.removeprefix("rows:") if rule else "games").partition(":")
         if table not in tables:
-            raise NoGames(f"it has no table {table!r}, only {', '.join(sorted(tables)) or 'none'}")
-        columns = {name for _, name, *_ in found.execute(f"PRAGMA table_info({quoted(table)})")}
-        ours = [_is(column, value) for column, _, value in [condition.partition("=")] if column]
-        ours += [_is(name, value) for name, value in _wanted(config).items() if name in columns]
-        of = f"FROM {quoted(table)} WHERE {' AND '.join(ours) or 'true'}"
-        (every,), (games,) = (
-            found.execute(f"SELECT count(*) {which}").fetchone() for which in (f"FROM {quoted(table)}", of)
+            raise NoGames(f"the database has no table {table!r} (tables: {', '.join(sorted(tables)) or 'none'})")
+        columns = {name for _, name, *_ in database.execute(f"PRAGMA table_info({quoted(table)})")}
+        conditions = [_is(column, value) for column, _, value in [condition.partition("=")] if column]
+        conditions += [_is(name, value) for name, value in _wanted(config).items() if name in columns]
+        from_clause = f"FROM {quoted(table)} WHERE {' AND '.join(conditions) or 'true'}"
+        (total,), (games,) = (
+            database.execute(f"SELECT count(*) {clause}").fetchone()
+            for clause in (f"FROM {quoted(table)}", from_clause)
         )
-        left = {OTHER: every - games}
-        where = rule.distinct if rule else MOVES["rows"]
-        if where and where.partition(":")[0] in tables:
-            game = where.split(":")[1]
-            chosen = f"SELECT {quoted(game)} {of}" if game in columns else ""
-            moves = list(duplicates.in_database(found, where, chosen))
-            new = {*moves} - seen
-            left |= {COPIES: len(moves) - len(new), EMPTY: max(games - len(moves), 0)}
-            games = len(new)
-            seen |= new
-    return GameFile(path, games, {reason: count for reason, count in left.items() if count})
+        skipped = {OTHER: total - games}
+        moves_location = rule.distinct if rule else MOVES["rows"]
+        if moves_location and moves_location.partition(":")[0] in tables:
+            game = moves_location.split(":")[1]
+            game_query = f"SELECT {quoted(game)} {from_clause}" if game in columns else ""
+            moves = list(duplicates.in_database(database, moves_location, game_query))
+            new_games = {*moves} - seen
+            skipped |= {COPIES: len(moves) - len(new_games), EMPTY: max(games - len(moves), 0)}
+            games = len(new_games)
+            seen |= new_games
+    return GameFile(path, games, {reason: count for reason, count in skipped.items() if count})
 
 
 def _is(column: str, value: str) -> str:
@@ -197,35 +204,40 @@ def _is(column: str, value: str) -> str:
 
 
 def shard(path: Path) -> tuple[str, int] | None:
-    """The config and the number of games of a file of the built-in programs; None for any other archive."""
+    """Return the config and game count of a built-in workload's NPZ shard, or None for any other archive."""
     try:
         with zipfile.ZipFile(path) as archive:
             config, game = (_values(archive.read(f"{name}.npy")) for name in ("config", "game"))
-    # NotImplementedError: an archive with a compression that Python does not know.
+    # NotImplementedError means that Python does not support the archive's compression method.
     except (KeyError, ValueError, EOFError, NotImplementedError, zipfile.BadZipFile, zlib.error):
         return None
-    # Rows of one game stand together.
+    # The rows of each game are contiguous.
     rows = memoryview(game).cast("q")
-    return config.decode(errors="replace"), bool(rows) + sum(one != other for one, other in pairwise(rows))
+    return config.decode(errors="replace"), bool(rows) + sum(
+        previous != current for previous, current in pairwise(rows)
+    )
 
 
 def _values(array: bytes) -> bytes:
-    """What stands behind the header of an NPY file of format 1."""
+    """Return the data that follows the header of a version 1 NPY file."""
     return array[10 + int.from_bytes(array[8:10], "little") :]
 
 
 def shared(games: int, outputs: Sequence[Output]) -> tuple[Output, ...]:
-    """Give each file of games that has no count of its own its part of those that an item played, by its size."""
-    unknown = [one for one in outputs if one.kind == "games" and "games" not in one.counts]
-    left = games - sum(one.counts.get("games", 0) for one in outputs if one.kind == "games")
-    total = sum(one.size_bytes for one in unknown)
-    if left <= 0 or not total:
+    """Distribute a job's remaining games over the game files that have no count, in proportion to their size."""
+    uncounted = [output for output in outputs if output.kind == "games" and "games" not in output.counts]
+    remaining_games = games - sum(output.counts.get("games", 0) for output in outputs if output.kind == "games")
+    total_bytes = sum(output.size_bytes for output in uncounted)
+    if remaining_games <= 0 or not total_bytes:
         return tuple(outputs)
-    parts, before = {}, 0
-    for one in unknown:
-        until = before + one.size_bytes
-        parts[one.path] = left * until // total - left * before // total
-        before = until
+    games_by_path, start = {}, 0
+    for output in uncounted:
+        end = start + output.size_bytes
+        games_by_path[output.path] = remaining_games * end // total_bytes - remaining_games * start // total_bytes
+        start = end
     return tuple(
-        replace(one, counts={**one.counts, "games": parts[one.path]}) if one.path in parts else one for one in outputs
+        replace(output, counts={**output.counts, "games": games_by_path[output.path]})
+        if output.path in games_by_path
+        else output
+        for output in outputs
     )

@@ -1,6 +1,6 @@
-"""A checkpoint directory packed into one tar file, and back.
+"""Packs a checkpoint directory into a tar archive, and unpacks it.
 
-Python 3.8 and the standard library: this file is also sent to SSH hosts.
+This module is uploaded to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
 
 from __future__ import annotations
@@ -17,39 +17,39 @@ from typing import IO
 
 from executors.storage.file_copies import remove_tree
 
-#: the largest upload that a node accepts
+#: The largest upload that a node accepts.
 MAX_BYTES = 4 * 1024**3
 MAX_FILES = 10_000
-#: in a checkpoint directory: the digest of the packed copy that it continues from
+#: Marker file in a checkpoint directory. It holds the digest of the archive that the directory is based on.
 SAVED = ".saved"
 ZIP_MAGIC = b"PK\x03\x04"
 
 
 class BadCheckpoint(Exception):  # noqa: N818
-    """A checkpoint cannot be packed or unpacked; the text says why."""
+    """A checkpoint cannot be packed or unpacked. The message gives the reason."""
 
 
 def entries(directory: Path) -> list[Path]:
-    """List the regular files and symbolic links below a directory, sorted. Linked directories are not entered."""
+    """List the regular files and symbolic links in a directory tree, sorted. Links to directories are not followed."""
     paths = (Path(parent, name) for parent, folders, files in os.walk(directory) for name in (*folders, *files))
     return sorted(path for path in paths if path.name != SAVED and (path.is_symlink() or path.is_file()))
 
 
 def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) -> bool:
-    """Write a tar of a directory; false, and nothing written, when it has no files.
+    """Write a directory to `file` as a tar archive. If it has no files, write nothing and return False.
 
-    Hard links and symbolic links within the directory stay links. A link to a file elsewhere becomes a copy of that
-    file, and other links are left out. Without `links` every link to a file becomes a copy, because releases before
-    0.4.0 refuse archives with links. The same files with another `comment` give other bytes.
+    Hard links and symbolic links within the directory are preserved. A link to a file outside it is stored as a copy,
+    and other links are omitted. If `links` is false, every link to a file is stored as a copy, because releases before
+    0.4.0 reject archives with links. A different `comment` produces a different archive from the same files.
 
-    Raises OSError, and BadCheckpoint when it is too large.
+    Raises OSError, and BadCheckpoint if the checkpoint is too large.
     """
     members = list(_members(directory.resolve(), links))
     if len(members) > MAX_FILES:
-        raise BadCheckpoint(f"it has {len(members)} files, at most {MAX_FILES} are accepted")
+        raise BadCheckpoint(f"the checkpoint has {len(members)} files, but the limit is {MAX_FILES}")
     size_bytes = sum(member.size for member in members)
     if size_bytes > MAX_BYTES:
-        raise BadCheckpoint(f"it has {size_bytes} bytes, at most {MAX_BYTES} are accepted")
+        raise BadCheckpoint(f"the checkpoint has {size_bytes} bytes, but the limit is {MAX_BYTES}")
     if not members:
         return False
     with tarfile.open(fileobj=file, mode="w|", format=tarfile.PAX_FORMAT, pax_headers={"comment": comment}) as tar:
@@ -63,13 +63,14 @@ def pack(directory: Path, file: IO[bytes], comment: str, *, links: bool = True) 
 
 
 def _members(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
-    """Describe the entries of a directory, whose path must be resolved."""
+    """Yield a tar header for each entry of a directory. The directory's path must already be resolved."""
     first_names: dict[tuple[int, int], str] = {}
     for path in entries(directory):
         member = tarfile.TarInfo(str(path.relative_to(directory)))
         target = Path(os.path.realpath(path))
         if links and path.is_symlink() and _is_within(target, directory) and path.exists():
-            # An absolute link would lead into the directory of an earlier job, or nowhere on another node.
+            # Store a relative link. An absolute link would point into an earlier job's directory, or be broken on
+            # another node.
             member.type, member.linkname = tarfile.SYMTYPE, os.path.relpath(target, path.parent)
         elif path.is_file():
             status = path.stat()
@@ -84,7 +85,7 @@ def _members(directory: Path, links: bool) -> Iterator[tarfile.TarInfo]:
 
 
 def unpack(packed: Path, directory: Path, digest: str) -> None:
-    """Replace a checkpoint directory by a packed copy. A copy that cannot be used changes nothing.
+    """Replace a checkpoint directory with the contents of an archive. An invalid archive changes nothing.
 
     Raises OSError and BadCheckpoint.
     """
@@ -95,7 +96,7 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
         (partial / SAVED).write_text(digest)
         with tarfile.open(packed, "r:") as tar:
             _extract_all(tar, partial.resolve())
-        remove_tree(directory)  # a program may have made directories read-only
+        remove_tree(directory)  # Also handles directories that the job made read-only.
         partial.rename(directory)
     except (tarfile.TarError, EOFError, FileExistsError, NotADirectoryError, IsADirectoryError) as error:
         raise BadCheckpoint(str(error)) from error
@@ -104,12 +105,12 @@ def unpack(packed: Path, directory: Path, digest: str) -> None:
 
 
 def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
-    """Write an archive below a directory. Raises BadCheckpoint when a name or a link leads elsewhere."""
+    """Extract an archive into a directory. Raises BadCheckpoint if a name or link points outside the directory."""
     files: dict[str, Path] = {}
     symlinks: dict[Path, tarfile.TarInfo] = {}
     for number, member in enumerate(tar):
         if number >= MAX_FILES:
-            raise BadCheckpoint(f"it has more than {MAX_FILES} files")
+            raise BadCheckpoint(f"the checkpoint has more than {MAX_FILES} files")
         path = Path(member.name)
         if path.is_absolute() or ".." in path.parts or not path.parts:
             raise _outside(member)
@@ -122,7 +123,7 @@ def _extract_all(tar: tarfile.TarFile, directory: Path) -> None:
         else:
             _extract_file(tar, member, target)
             files[member.name] = target
-    # Symbolic links come last, so that nothing is written through one.
+    # Create symbolic links last, so that no file is written through a link.
     for target, member in symlinks.items():
         target.symlink_to(member.linkname)
     for target, member in symlinks.items():
@@ -137,12 +138,12 @@ def _extract_file(tar: tarfile.TarFile, member: tarfile.TarInfo, target: Path) -
     with source, target.open("xb") as file:
         shutil.copyfileobj(source, file, 1024 * 1024)
     with contextlib.suppress(OSError, OverflowError):
-        # Programs choose their newest checkpoint by this time.
+        # Preserve the modification time, because jobs use it to find their newest checkpoint.
         os.utime(target, (member.mtime, member.mtime))
 
 
 def _outside(member: tarfile.TarInfo) -> BadCheckpoint:
-    return BadCheckpoint(f"it holds {member.name!r}, which is no file below it")
+    return BadCheckpoint(f"the archive member {member.name!r} is not a file inside the checkpoint directory")
 
 
 def _is_within(path: Path, directory: Path) -> bool:
@@ -150,15 +151,15 @@ def _is_within(path: Path, directory: Path) -> bool:
 
 
 def newest_file(directory: Path) -> Path | None:
-    """Return the file of a checkpoint directory that was written last. Raises OSError."""
+    """Return the most recently modified file in a checkpoint directory. Raises OSError."""
     files = (path for path in entries(directory) if not path.is_symlink())
     return max(files, key=lambda path: path.stat().st_mtime_ns, default=None)
 
 
 def truncated_file(directory: Path) -> Path | None:
-    """Return the newest file if it is a ZIP archive without an end, as an interrupted `torch.save` or `savez` leaves.
+    """Return the newest file if it is a truncated ZIP archive, as left by an interrupted `torch.save` or `savez`.
 
-    Older files do not count: the program has saved again since. Raises OSError.
+    Older files are ignored, because the job has saved again since then. Raises OSError.
     """
     path = newest_file(directory)
     if path is None:
@@ -168,7 +169,7 @@ def truncated_file(directory: Path) -> Path | None:
 
 
 def continues_from(directory: Path, digest: str) -> bool:
-    """Tell whether a directory is at least as new as a packed copy, and was not left half-written."""
+    """Return whether a directory is at least as new as the archive `digest` and was not left partially written."""
     try:
         return (directory / SAVED).read_text() == digest and truncated_file(directory) is None
     except OSError:
@@ -176,11 +177,11 @@ def continues_from(directory: Path, digest: str) -> bool:
 
 
 def delete_old(checkpoints: Path, used: Collection[str], max_age_s: float) -> list[Path]:
-    """Delete the checkpoint directories that are not `used` and were not written to for `max_age_s`."""
+    """Delete the checkpoint directories that are not in `used` and have not been modified for `max_age_s`."""
     now, deleted = time.time(), []
     for directory in checkpoints.iterdir() if checkpoints.is_dir() else ():
         if directory.name in used:
-            continue  # its program may be deleting files in it
+            continue  # Do not scan it, because its job may be deleting files.
         newest = max((path.lstat().st_mtime for path in (directory, *directory.rglob("*"))), default=now)
         if now - newest > max_age_s:
             remove_tree(directory)

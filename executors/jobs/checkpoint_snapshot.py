@@ -1,9 +1,9 @@
-"""A consistent copy of a checkpoint directory whose program is still running.
+"""Takes a consistent snapshot of a running job's checkpoint directory.
 
-The program does not say when it saves, so a copy is accepted only if nothing in the directory changed from shortly
-before the copy until its end, and no file is obviously half-written.
+Jobs do not signal when they save. A snapshot is therefore accepted only if the directory is unchanged from shortly
+before the copy until the copy finishes, and no file appears to be partially written.
 
-Python 3.8 and the standard library: this file is also sent to SSH hosts.
+This module is uploaded to SSH hosts, so it must run on Python 3.8 with only the standard library.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from typing import NamedTuple
 from executors.jobs import checkpoint_archive
 from executors.jobs.checkpoint_archive import BadCheckpoint
 
-#: the packed copy, in the job directory
+#: Name of the snapshot archive in the job directory.
 SNAPSHOT = "checkpoint-snapshot.tar"
-#: how long the directory must be unchanged before it is copied; bridges the gap between two files of one save
+#: How long the directory must be unchanged before it is copied. This covers the gap between two files of one save.
 QUIET_S = 0.1
-#: suffixes of files that are renamed when they are complete
+#: Suffixes of temporary files, which are renamed when they are complete.
 TEMPORARY = (".tmp", ".temp", ".part", ".partial")
-#: suffixes of files that programs keep open for their whole run
+#: Suffixes of files that jobs keep open for their entire run.
 LOGS = (".log", ".jsonl", ".csv", ".tsv", ".lock")
 CHANGED = "the directory changed while it was copied; keep logs and other growing files out of checkpoint/"
 
@@ -33,16 +33,16 @@ CHANGED = "the directory changed while it was copied; keep logs and other growin
 class CheckpointSnapshot(NamedTuple):
     """The result of one attempt to copy a checkpoint directory."""
 
-    #: identifies the state of the directory; empty when there is a problem
+    #: Identifies the state of the directory. Empty if `problem` is set.
     fingerprint: str = ""
-    #: size of `SNAPSHOT`; 0 when none was written
+    #: Size of `SNAPSHOT`, or 0 if no archive was written.
     size_bytes: int = 0
-    #: why the directory cannot be copied now
+    #: The reason that the directory cannot be copied now.
     problem: str = ""
 
 
 def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot:
-    """Pack a job's checkpoint into `SNAPSHOT`, unless it is empty or has the fingerprint `previous`. Blocks."""
+    """Archive a job's checkpoint as `SNAPSHOT`, unless it is empty or its fingerprint is `previous`. Blocks."""
     directory, target = (job_dir / "checkpoint").resolve(), job_dir / SNAPSHOT
     try:
         before = fingerprint(directory)
@@ -50,14 +50,16 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
             return CheckpointSnapshot(before)
         time.sleep(QUIET_S)
         _require_complete(directory)
-        _require_unchanged(directory, before)  # saves the copy of a directory that is never still
-        target.unlink(missing_ok=True)  # the previous one may be linked into the store
+        _require_unchanged(directory, before)  # Avoid copying a directory that changes constantly.
+        target.unlink(missing_ok=True)  # The previous snapshot may be hard-linked into the artifact store.
         with target.open("wb") as file:
             checkpoint_archive.pack(directory, file, comment=work)
             size_bytes = file.tell()
         _require_unchanged(directory, before)
         if size_bytes > checkpoint_archive.MAX_BYTES:
-            raise BadCheckpoint(f"it has {size_bytes} bytes, at most {checkpoint_archive.MAX_BYTES} are accepted")
+            raise BadCheckpoint(
+                f"the checkpoint has {size_bytes} bytes, but the limit is {checkpoint_archive.MAX_BYTES}"
+            )
     except (BadCheckpoint, OSError) as error:
         with contextlib.suppress(OSError):
             target.unlink()
@@ -66,7 +68,7 @@ def take_snapshot(job_dir: Path, work: str, previous: str) -> CheckpointSnapshot
 
 
 def fingerprint(directory: Path) -> str:
-    """Hash the names, sizes and times of a directory's files; empty when it has none. Raises OSError."""
+    """Hash the names, sizes and timestamps of a directory's files. Return "" if it has no files. Raises OSError."""
     states = []
     for path in checkpoint_archive.entries(directory):
         status = path.stat() if path.is_file() else path.lstat()
@@ -80,10 +82,10 @@ def _require_unchanged(directory: Path, before: str) -> None:
 
 
 def _require_complete(directory: Path) -> None:
-    """Raise BadCheckpoint if the program is in the middle of a save."""
+    """Raise BadCheckpoint if the job is in the middle of saving a checkpoint."""
     newest = checkpoint_archive.newest_file(directory)
     if newest is not None and any(part.endswith(TEMPORARY) for part in newest.relative_to(directory).parts):
-        raise BadCheckpoint(f"its newest file, {newest.relative_to(directory)}, has a temporary name")
+        raise BadCheckpoint(f"the newest checkpoint file, {newest.relative_to(directory)}, has a temporary name")
     for path in _open_for_writing(directory):
         if not path.name.endswith(LOGS) and "tfevents" not in path.name:
             raise BadCheckpoint(f"{path.relative_to(directory)} is open for writing; close it after each save")
@@ -93,13 +95,13 @@ def _require_complete(directory: Path) -> None:
 
 
 def _open_for_writing(directory: Path) -> Iterator[Path]:
-    """Yield the files below a directory that a process of this user may write to; none without /proc."""
+    """Yield the files in a directory tree that this user's processes have open for writing. Requires /proc."""
     for process in filter(str.isdecimal, _names("/proc")):
         for number in _names(f"/proc/{process}/fd"):
             descriptor = Path(f"/proc/{process}/fd/{number}")
             with contextlib.suppress(OSError):
                 name = os.readlink(descriptor)  # noqa: PTH115
-                # The permissions of the link are the mode in which the file was opened.
+                # The permission bits of the /proc link show the mode in which the file was opened.
                 if name.startswith(f"{directory}/") and descriptor.lstat().st_mode & 0o200 and Path(name).is_file():
                     yield Path(name)
 

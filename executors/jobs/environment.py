@@ -1,4 +1,4 @@
-"""The environment variables of a job's program."""
+"""Builds the environment variables of a job's process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from statemachine.schema.jobs import Job
 
-#: variables that limit the threads of numeric libraries
+#: Variables that limit the thread count of numerical libraries.
 THREADS = (
     "OMP_NUM_THREADS",
     "MKL_NUM_THREADS",
@@ -18,7 +18,7 @@ THREADS = (
 
 
 def private_dirs(job_dir: Path) -> dict[str, str]:
-    """Variables that point programs to private directories of the job."""
+    """Return the variables that point to the job's private home, temporary and XDG directories."""
     home = job_dir / "home"
     return {
         "HOME": str(home),
@@ -33,7 +33,7 @@ def private_dirs(job_dir: Path) -> dict[str, str]:
 def job_environment(
     job: Job, job_dir: Path, inherited: Mapping[str, str], variables: Mapping[str, str], *, private: bool
 ) -> dict[str, str]:
-    """Build the environment: the node's, overridden by the template's `variables`, then by the job's own."""
+    """Build a job's environment from `inherited`, then the template's `variables`, then job-specific variables."""
     threads = str(max(job.needs.cpu_slots, 1))
     env = {k: v for k, v in inherited.items() if not k.startswith("RINGRIFT_")}
     env |= dict.fromkeys(THREADS, threads) | {"PYTHONUNBUFFERED": "1"}

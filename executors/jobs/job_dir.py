@@ -1,24 +1,24 @@
-"""The directory of one job, and the checkpoint directory that all jobs of an item share.
+"""Manages a job's directory, and the checkpoint directory that all jobs of a work item share.
 
-    <data>/jobs/<job>-<fence>/    a program that is started again gets <job>-<fence>.1, then .2 and so on
-        spec.json                 the item, its parameters, inputs, seed, GPUs, fence
-        inputs/NAME               links to verified files, copies of SQLite databases
-        inputs-PREFIX.txt         paths of the inputs whose name starts with PREFIX
-        out/                      what the program makes
-        tree/, home/, tmp/        its copy of the source tree and private directories, if the template asks
-        commit                    what git had checked out in the source tree
+    <data>/jobs/<job>-<fence>/    restarts of the job use <job>-<fence>.1, then .2 and so on
+        spec.json                 the work item, parameters, inputs, seed, GPUs and fencing token
+        inputs/NAME               links to verified artifacts; SQLite databases are copied
+        inputs-PREFIX.txt         paths of the inputs whose names start with PREFIX
+        out/                      the job's output files
+        tree/, home/, tmp/        a copy of the source tree and private directories, if the template requests them
+        commit                    the Git commit of the source tree
         checkpoint                link to <data>/checkpoints/<work>
-        progress.jsonl            totals so far, one object a line
-        losses.json               how far the losses of a training were read
-        result.json               the program's own result
+        progress.jsonl            cumulative progress, one JSON object per line
+        losses.json               how much of a training job's loss output has been read
+        result.json               the result that the job reports
         stdout.log, stderr.log, order.json, lease, pids.json, exit.json, shim.log
 
-    <data>/checkpoints/<work>/         what the program keeps there
-    <data>/checkpoints/<work>/.saved   the digest of the packed copy that the cluster knows
+    <data>/checkpoints/<work>/         the job's checkpoint files
+    <data>/checkpoints/<work>/.saved   the digest of the checkpoint archive that is registered with the cluster
 
-The checkpoint directory is packed into one file of the store and registered at an interval while a job runs, and when
-the job ends without a result. The next job of the item unpacks that file, unless the directory on its node already
-continues from it.
+The checkpoint directory is archived and registered as an artifact periodically while a job runs, and again if the job
+exits without a result. The work item's next job unpacks that archive, unless the directory on its node is already at
+least as new.
 """
 
 from __future__ import annotations
@@ -48,30 +48,31 @@ from statemachine.settings.templates import Template
 
 log = logging.getLogger(__name__)
 
-#: of new progress lines, only this many bytes are read: totals are cumulative, so the last line counts
+#: Only the last this many bytes of new progress output are read. Totals are cumulative, so the last line is enough.
 PROGRESS_WINDOW_BYTES = 64 * 1024
 
 _decode_progress = lenient_json.decoder(Progress)
-#: the count of a job whose progress lines cannot be used; it grows with them, so the job does not count as hung
+#: Fallback progress counter for a job whose progress lines are invalid. It grows with the file, so the job is not
+#: considered hung.
 PROGRESS_BYTES = "progress_bytes"
 
 
 class ProgressSource(Protocol):
-    """Reads progress that a program does not write to progress.jsonl."""
+    """Reads a job's progress from a source other than progress.jsonl."""
 
-    #: why it could not read what there is, and what to change; empty while it can
+    #: The reason that progress could not be read, and how to fix it. Empty if there is no problem.
     unread: str
 
     def poll(self) -> Progress | None: ...
 
 
 class BadInputName(Exception):  # noqa: N818
-    """An input's name cannot be a path below inputs/."""
+    """An input name is not a valid relative path under inputs/."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProgramContext:
-    """Where a program finds its job directory and Python, and the environment it starts from."""
+    """The job directory, Python interpreter and base environment as seen by the job's process."""
 
     folder: Path
     python: str
@@ -79,27 +80,27 @@ class ProgramContext:
 
 
 def check_input_name(name: str) -> str:
-    """Returns the name of an input if it is a path below `inputs/`. Raises BadInputName."""
+    """Return the input name if it is a valid relative path under `inputs/`. Raises BadInputName."""
     if any(part in ("", ".", "..") for part in name.split("/")):
-        raise BadInputName(f"the input name {name!r} is no path below inputs/; rename it")
+        raise BadInputName(f"the input name {name!r} is not a valid relative path under inputs/; rename the input")
     return name
 
 
 def _unusable(line: bytes, problem: str) -> str:
-    written = line[:200].decode("utf-8", "replace")
-    return f'{problem} in the line {written} of progress.jsonl; write lines such as {{"counts": {{"games": 12}}}}'
+    excerpt = line[:200].decode("utf-8", "replace")
+    return f'invalid line {excerpt} in progress.jsonl: {problem}; expected lines like {{"counts": {{"games": 12}}}}'
 
 
 def file_name(key: str) -> str:
-    """An id as one path component; `/` becomes `%2F`."""
+    """Encode an ID as a single path component. For example, `/` becomes `%2F`."""
     return quote(key, safe=":@+")
 
 
 class JobDir:
-    """Makes and reads the directory of one start of a job. All methods block on the disk; none hashes."""
+    """Creates and reads the directory of one run of a job. Methods block on disk I/O, but never hash files."""
 
     def __init__(self, data_dir: Path, job: str, fence: int, work: str = "", restarts: int = 0) -> None:
-        """`work` names the checkpoint directory; `restarts` is the number of starts before this one."""
+        """Compute the paths. `work` is the work item ID, and `restarts` is the number of earlier runs of the job."""
         self.path = data_dir / "jobs" / f"{file_name(job)}-{fence}{f'.{restarts}' if restarts else ''}"
         self._checkpoints = data_dir / "checkpoints"
         self.work = work
@@ -113,14 +114,14 @@ class JobDir:
     def prepare(
         self, assignment: Assignment, names: Collection[str], template: Template, program: ProgramContext
     ) -> templates.Paths:
-        """Make the directory and write what the program reads about its item. `names` are those of its inputs.
+        """Create the directory and write the files that describe the work item. `names` are the input names.
 
-        Raises OSError, and BadInputName when a name would lead out of `inputs/`.
+        Raises OSError, and BadInputName if a name would point outside `inputs/`.
         """
         job, work = assignment.job, assignment.work
         inputs = {name: program.folder / "inputs" / check_input_name(name) for name in names}
         if self.path.exists():
-            remove_tree(self.path)  # an earlier process of this node died during this
+            remove_tree(self.path)  # Left by an earlier node process that crashed during this step.
         process_control.private_dir(self.path.parent)
         process_control.private_dir(self.path)
         lists: dict[str, Path] = {}
@@ -143,7 +144,7 @@ class JobDir:
         return templates.Paths(program.folder, program.python, inputs, lists)
 
     def populate(self, files: Mapping[str, Path], template: Template) -> None:
-        """Make the directories of the program and link the inputs (name to verified file) into them.
+        """Create the job's subdirectories and link its inputs. `files` maps input names to verified files.
 
         Raises NotInstalled and OSError.
         """
@@ -159,7 +160,7 @@ class JobDir:
 
     @property
     def commit(self) -> str:
-        """What git had checked out in the source tree; empty when that is unknown."""
+        """The Git commit of the source tree, or an empty string if it is unknown."""
         try:
             return (self.path / "commit").read_text()
         except OSError:
@@ -171,10 +172,10 @@ class JobDir:
             (self.path / "commit").write_text(commit)
 
     def progress(self, source: ProgressSource | None = None) -> Progress | None:
-        """New totals since the last call; None when there are none.
+        """Return the latest progress totals, or None if there is nothing new since the last call.
 
-        They come from progress.jsonl, else from `source`. When no line of the file can be used and there is no other
-        source, the length of the file is the count, and the job's stderr.log says what is wrong.
+        Totals are read from progress.jsonl, or from `source` as a fallback. If the file has no valid line and there is
+        no `source`, the file's length is reported as the progress, and the problem is written to the job's stderr.log.
         """
         lines, problem = self._new_lines(), ""
         for line in reversed(lines):
@@ -185,12 +186,12 @@ class JobDir:
                 continue
             if totals.counts or totals.total:
                 break
-            problem = problem or _unusable(line, "it has no counts")
+            problem = problem or _unusable(line, "no counts")
         else:
             if source is not None:
-                found = source.poll()
+                source_totals = source.poll()
                 self._complain(source.unread)
-                return found
+                return source_totals
             if not lines:
                 return None
             totals = Progress({PROGRESS_BYTES: self._read_to})
@@ -198,12 +199,12 @@ class JobDir:
         return totals
 
     def _new_lines(self) -> list[bytes]:
-        """Complete lines added to progress.jsonl since the last call; only the last ones when there are many."""
+        """Return the complete lines added to progress.jsonl since the last call, up to `PROGRESS_WINDOW_BYTES`."""
         try:
             with (self.path / "progress.jsonl").open("rb") as file:
                 size = os.fstat(file.fileno()).st_size
                 if size < self._read_to:
-                    self._read_to = 0  # the program truncated its file
+                    self._read_to = 0  # The job truncated the file.
                 start = max(self._read_to, size - PROGRESS_WINDOW_BYTES)
                 file.seek(start)
                 data = file.read(PROGRESS_WINDOW_BYTES)
@@ -215,18 +216,18 @@ class JobDir:
         return [line for line in data[:end].splitlines() if line.strip()]
 
     def _complain(self, problem: str) -> None:
-        """Write once to the log of the node and to stderr.log what is wrong with the progress, if anything is."""
+        """Report the first progress parsing problem to the node log and the job's stderr.log."""
         if self._complained or not problem:
             return
         self._complained = True
         log.warning("event=progress_not_used folder=%s error=%s", self.path.name, problem)
-        # On an SSH host there is no order.json here, and stderr.log is a copy that must stay equal to the host's.
+        # Jobs on SSH hosts have no local order.json. Their stderr.log is a mirror, which must match the host's file.
         if (self.path / "order.json").exists():
             with contextlib.suppress(OSError), (self.path / "stderr.log").open("a", encoding="utf-8") as file:
                 file.write(f"{output_patterns.COMPLAINT}{problem}\n")
 
     def result(self) -> bytes | None:
-        """result.json, cut one byte after the accepted length; None when there is none."""
+        """Return the contents of result.json, or None if it is missing. Reads at most one byte beyond the limit."""
         try:
             with (self.path / "result.json").open("rb") as file:
                 return file.read(MAX_RESULT_BYTES + 1)
@@ -234,14 +235,14 @@ class JobDir:
             return None
 
     def output(self, path: str) -> Path | None:
-        """A regular file below out/; None when there is none, or a link leads out of it."""
-        found = self.out / path
-        if found.is_symlink() or not found.is_file() or not found.resolve().is_relative_to(self.out.resolve()):
+        """Return the path of a regular file under out/, or None if it is missing or a link points outside out/."""
+        file = self.out / path
+        if file.is_symlink() or not file.is_file() or not file.resolve().is_relative_to(self.out.resolve()):
             return None
-        return found
+        return file
 
     def clear(self, *, checkpoint: str = "") -> None:
-        """Delete all but the logs; with a work id its checkpoint as well."""
+        """Delete the job's files except its logs. If `checkpoint` is a work item ID, delete that checkpoint too."""
         remove_tree(self.out)
         for snapshot in self.path.glob(f"{SNAPSHOT}*"):
             with contextlib.suppress(OSError):
@@ -253,12 +254,12 @@ class JobDir:
 
 
 def sweep_checkpoints(data_dir: Path, works: Collection[str], max_age_s: float) -> list[Path]:
-    """Delete checkpoint directories that were not written to for `max_age_s`; `works` are the items that run here."""
+    """Delete checkpoint directories not modified for `max_age_s`, except those of the running items in `works`."""
     return checkpoint_archive.delete_old(data_dir / "checkpoints", {file_name(work) for work in works}, max_age_s)
 
 
 class Checkpoint:
-    """The checkpoint directory of one item on this node. All methods block on the disk."""
+    """A work item's checkpoint directory on this node. All methods block on disk I/O."""
 
     def __init__(self, data_dir: Path, work: str, blobs: BlobStore) -> None:
         self.path = data_dir / "checkpoints" / file_name(work)
@@ -266,31 +267,31 @@ class Checkpoint:
         self._blobs = blobs
 
     def goes_on_from(self, digest: str) -> bool:
-        """Whether the directory was unpacked from, or packed into, that file, and is at least as new."""
+        """Return whether the directory is based on the archive `digest` and is at least as new."""
         return checkpoint_archive.continues_from(self.path, digest)
 
     def saved(self, digest: str) -> None:
-        """Record that the cluster knows this packed copy. Raises OSError."""
+        """Record that the archive `digest` is registered with the cluster. Raises OSError."""
         (self.path / SAVED).write_text(digest)
 
     def pack(self, *, links: bool = True) -> tuple[str, int] | None:
-        """(digest, bytes) of the packed directory in the store; None when there is nothing in it.
+        """Archive the directory into the artifact store. Return (digest, size), or None if the directory is empty.
 
-        Raises OSError, and BadCheckpoint when it is too large.
+        Raises OSError, and BadCheckpoint if the checkpoint is too large.
         """
         writer = self._blobs.writer(MAX_BYTES)
         try:
-            # The item's name makes the digest unique, so the file can be deleted with its item.
+            # Including the work item ID makes the digest unique, so the archive can be deleted with its item.
             if checkpoint_archive.pack(self.path, cast("IO[bytes]", writer), comment=self._work, links=links):
                 return writer.commit(), writer.size_bytes
             return None
         except FileTooLarge as error:
             raise BadCheckpoint(str(error)) from error
         finally:
-            writer.abandon()  # which does nothing to a file that is in the store
+            writer.abandon()  # This has no effect after a successful commit.
 
     def unpack(self, packed: Path, digest: str) -> None:
-        """Replace the directory by a packed copy. A copy that cannot be used changes nothing.
+        """Replace the directory with the contents of an archive. An invalid archive changes nothing.
 
         Raises OSError and BadCheckpoint.
         """

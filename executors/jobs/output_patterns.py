@@ -1,7 +1,7 @@
-"""Patterns of templates, matched under a time limit.
+"""Matches the regular expressions of job templates against job output, with a time limit.
 
-A pattern may backtrack over one long line for years. `regex` gives up after a timeout and lets other threads run
-meanwhile, which `re` does not. Of each line a program prints only the beginning is matched.
+Catastrophic backtracking can make a match on one long line run indefinitely. Unlike `re`, the `regex` module supports
+timeouts and lets other threads run during a match. Only the start of each output line is matched.
 """
 
 from __future__ import annotations
@@ -14,30 +14,30 @@ import regex
 from executors.text import terminal
 from statemachine.settings.templates import Template
 
-#: characters of a line that are matched
+#: Only this many characters at the start of a line are matched.
 MAX_LINE_CHARS = 1024
-#: CPU seconds that one line may take
+#: CPU time limit for matching one line, in seconds.
 LINE_S = 0.5
-#: long lines are made of these and of the pattern's own words, to find out whether it is slow
+#: To detect slow patterns, long test lines are built from these samples and from words in the pattern.
 SAMPLES = ("1", "a", " ", ".", "1 ", "a ", "1.", "a1", "=1 ", "1, ")
 MAX_WORDS = 8
-#: begins a line that the agent writes to a program's stderr.log; what it quotes is no output of the program
+#: Prefix of the warnings that the agent writes to a job's stderr.log. These lines are not treated as job output.
 COMPLAINT = "ringrift: progress is not known: "
-#: ways to write a terminal code in a pattern: the escape character, or a colour without it
+#: Detects terminal escape codes in a pattern: the escape character, or a color code without it.
 _CODE = regex.compile(r"\x1b|\\(?:x1b|033|u001b|N\{ESC)|\\\[[0-9;]+m", regex.IGNORECASE)
 _WORD = regex.compile(r"[A-Za-z_]{2,32}")
 
 
 def slow(template: Template) -> list[str]:
-    """Which patterns of a template take too long for a line they do not match; blocks for some seconds at most.
+    """Return an error for each template pattern that is too slow on a non-matching line. Blocks for a few seconds.
 
-    Such a pattern harms nobody, but would never find anything: its author learns that when the template is set.
+    A slow pattern is harmless at run time but would never match, so it is reported when the template is saved.
     """
-    named = (("progress", template.progress), ("summary", template.summary), ("transient", template.transient))
+    patterns = (("progress", template.progress), ("summary", template.summary), ("transient", template.transient))
     return [
-        f"{place} {text!r} goes back and forth over a long line for too long; say what stands between its parts, "
-        "such as [^0-9]*, in place of .* or of a repeat within a repeat"
-        for place, text in named
+        f"{field} {text!r} backtracks for too long on a long line; replace .* and nested repetitions with a more "
+        "specific expression, such as [^0-9]*"
+        for field, text in patterns
         if text and _is_slow(text)
     ]
 
@@ -47,7 +47,7 @@ def _is_slow(pattern: str) -> bool:
     words = list(dict.fromkeys(_WORD.findall(pattern)))[:MAX_WORDS]
     try:
         for sample in (*SAMPLES, *words, *(f"{word}=1 " for word in words)):
-            # A line without the literal parts of the pattern is given up at once, so these follow.
+            # Append the pattern, because a line without its literal parts is rejected without backtracking.
             compiled.search((sample * MAX_LINE_CHARS)[:MAX_LINE_CHARS] + pattern, timeout=LINE_S)
     except TimeoutError:
         return True
@@ -55,24 +55,24 @@ def _is_slow(pattern: str) -> bool:
 
 
 def lines(pattern: regex.Pattern[str], output: str) -> list[str]:
-    """The lines of an output as people see them; as they were written for a pattern that names terminal codes."""
-    found = output.splitlines() if _CODE.search(pattern.pattern) else terminal.lines(output)
-    return [line for line in found if not line.startswith(COMPLAINT)]
+    """Split output into lines as a terminal displays them, or into raw lines if the pattern matches escape codes."""
+    output_lines = output.splitlines() if _CODE.search(pattern.pattern) else terminal.lines(output)
+    return [line for line in output_lines if not line.startswith(COMPLAINT)]
 
 
 def newest(pattern: regex.Pattern[str], lines: Sequence[str], within_s: float) -> regex.Match[str] | None:
-    """The last line that matches, searched from the end for `within_s` at most."""
-    until_s = time.monotonic() + within_s
+    """Return the match in the last matching line. Search backwards for at most `within_s` seconds."""
+    deadline_s = time.monotonic() + within_s
     for line in reversed(lines):
-        if found := search(pattern, line):
-            return found
-        if time.monotonic() > until_s:
+        if match := search(pattern, line):
+            return match
+        if time.monotonic() > deadline_s:
             break
     return None
 
 
 def search(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
-    """A match in the beginning of a line; None as well when that takes too long."""
+    """Search the start of a line. Return None if there is no match or the search times out."""
     try:
         return pattern.search(line[:MAX_LINE_CHARS], timeout=LINE_S)
     except TimeoutError:
@@ -80,6 +80,6 @@ def search(pattern: regex.Pattern[str], line: str) -> regex.Match[str] | None:
 
 
 def matches(pattern: str, text: str) -> bool:
-    """Whether a line of a text matches."""
+    """Return whether any line of the text matches the pattern."""
     compiled = regex.compile(pattern)
     return any(search(compiled, line) for line in text.splitlines())

@@ -1,4 +1,4 @@
-"""Runs the build of a project's version: commands that make what its files lack, such as an environment."""
+"""Runs the build commands of a project's code version, for example to create its Python environment."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
     from statemachine.settings.projects import ProjectVersion
     from statemachine.settings.templates import Template
 
-#: of its output, what is looked at for the reason of a failure
+#: Number of bytes at the end of the build output that are searched for the cause of a failure.
 _END_BYTES = 16 * 1024
 
 
 class BuildFailed(Exception):  # noqa: N818
-    """Which command failed, and the end of what it said."""
+    """A build command failed. The message contains the command and the end of its output."""
 
 
 def build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str, str]) -> None:
-    """Run the commands one after the other in the unpacked files, by the shell; blocks. What they say goes to `log`.
+    """Run the shell commands in order in `folder`, and append their output to `log`. This call blocks.
 
     Raises BuildFailed and OSError.
     """
@@ -33,40 +33,42 @@ def build(folder: Path, commands: Sequence[str], log: Path, environ: Mapping[str
         with log.open("a+b") as output:
             output.write(f"$ {command}\n".encode())
             output.flush()
-            began = output.tell()
-            done = subprocess.run(
+            start_offset = output.tell()
+            result = subprocess.run(
                 ["/bin/sh", "-c", command], cwd=folder, env=dict(environ), check=False,
                 stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT,
             )  # fmt: skip
-            if done.returncode == 0:
+            if result.returncode == 0:
                 continue
-            output.seek(max(began, output.seek(0, 2) - _END_BYTES))
-            said = output.read().decode("utf-8", "replace")
-        how = f"exit code {done.returncode}" if done.returncode > 0 else f"signal {-done.returncode}"
-        raise BuildFailed(error_summary.summarize(f"the build command `{command}` ended with {how}", said))
+            output.seek(max(start_offset, output.seek(0, 2) - _END_BYTES))
+            output_tail = output.read().decode("utf-8", "replace")
+        exit_description = f"exit code {result.returncode}" if result.returncode > 0 else f"signal {-result.returncode}"
+        raise BuildFailed(
+            error_summary.summarize(f"the build command `{command}` failed with {exit_description}", output_tail)
+        )
 
 
 def _environment(python: str) -> str:
-    """The folder that has it in its bin/."""
+    """Return the environment directory whose bin/ contains the given Python interpreter."""
     return str(PurePosixPath(python).parent.parent)
 
 
 def in_tree(program: Template, version: ProjectVersion, tree: Path) -> Template:
-    """A template that runs in the built files of a version."""
-    from msgspec.structs import replace  # a build itself does not need it
+    """Return a copy of the template that runs in the built source tree of a code version."""
+    from msgspec.structs import replace  # Imported lazily, because the build process does not need it.
 
     if not version.python:
         return replace(program, project="", tree=str(tree))
-    # Each job has a copy of the files, and an environment works only where it was made.
-    left_out = (*program.leave_out, _environment(version.python))
+    # Exclude the environment from each job's copy of the tree, because it works only at the path where it was built.
+    excluded = (*program.leave_out, _environment(version.python))
     defaults = {**program.defaults, "python": str(tree / version.python)}
-    return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=left_out)
+    return replace(program, project="", tree=str(tree), defaults=defaults, leave_out=excluded)
 
 
 def _compile(tree: Path, python: str) -> None:
-    """Leave Python's bytecode beside the files: it is copied with them, and no job has to wait for it."""
-    own = ["-x", rf"^\./{re.escape(_environment(python))}/"] if python else []
-    command = [str(tree / python) if python else sys.executable, "-m", "compileall", "-q", *own, "."]
+    """Precompile Python bytecode in the tree. It is copied with the sources, so jobs start faster."""
+    exclude_args = ["-x", rf"^\./{re.escape(_environment(python))}/"] if python else []
+    command = [str(tree / python) if python else sys.executable, "-m", "compileall", "-q", *exclude_args, "."]
     subprocess.run(command, cwd=tree, check=False, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 

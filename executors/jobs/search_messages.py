@@ -1,4 +1,4 @@
-"""What the optimizer of a search is asked, and what it answers: texts in the parameters and metrics of a work item."""
+"""Requests to and responses from a parameter search's optimizer, encoded in work item parameters and metrics."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from statemachine.commands.searches import StartSearch
 
 T = TypeVar("T", bound=Struct)
 
-#: characters of one parameter or metric
+#: Maximum number of characters in one parameter or metric.
 PIECE = 4_000
 
 
 class Question(Struct, frozen=True):
-    """Asks for the candidates of a generation, given the values of the one before."""
+    """A request for the candidates of a search generation, given the objective values of the previous generation."""
 
     search: StartSearch
     generation: int
-    #: empty for the first generation
+    #: The serialized optimizer state. Empty for the first generation.
     optimizer: str = ""
     values: tuple[str, ...] = ()
 
@@ -29,19 +29,19 @@ class Question(Struct, frozen=True):
 class Candidates(Struct, frozen=True):
     candidates: tuple[tuple[str, ...], ...]
     optimizer: str
-    #: the optimizer expects no better values
+    #: True if the optimizer expects no further improvement.
     over: bool = False
 
 
 def split(value: Struct) -> dict[str, str]:
-    """A message in pieces that fit into parameters or metrics."""
+    """Encode a message as chunks that each fit into a parameter or metric."""
     text = msgspec.json.encode(value).decode()
-    return {f"part-{at // PIECE:03}": text[at : at + PIECE] for at in range(0, len(text), PIECE)}
+    return {f"part-{offset // PIECE:03}": text[offset : offset + PIECE] for offset in range(0, len(text), PIECE)}
 
 
-def join(pieces: Mapping[str, str], kind: type[T]) -> T:
-    """The message of these pieces. Raises msgspec.MsgspecError."""
-    text = "".join(text for name, text in sorted(pieces.items()) if name.startswith("part-"))
+def join(chunks: Mapping[str, str], kind: type[T]) -> T:
+    """Decode a message from its chunks. Raises msgspec.MsgspecError."""
+    text = "".join(text for name, text in sorted(chunks.items()) if name.startswith("part-"))
     try:
         return msgspec.json.decode(text, type=kind)
     except RecursionError:

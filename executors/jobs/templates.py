@@ -1,9 +1,9 @@
-"""Fills in a template for a work item: argv and environment of the program. Pure.
+"""Validates job templates and renders them into a command line and environment. The functions are pure.
 
-`{name}` is, in this order: a parameter of the item, the path of an input of that name, a built-in, a default.
-`{inputs:PREFIX}` is a file that lists the inputs whose name starts with PREFIX; an argument with `{each:PREFIX}` is
-given once for each of them, and not at all when there is none. `{NAME:.EXT}` is the path of an input under a name with
-that ending, for programs that look at it. `{{` and `}}` are braces.
+A placeholder `{name}` resolves to the first of: a work item parameter, the path of the input with that name, a built-in
+value, or a template default. `{inputs:PREFIX}` is a file that lists the inputs whose names start with PREFIX. An
+argument with `{each:PREFIX}` is repeated for each of those inputs, and omitted if there are none. `{NAME:.EXT}` is the
+path of an input with that file extension, for programs that check the extension. `{{` and `}}` are literal braces.
 """
 
 from __future__ import annotations
@@ -29,16 +29,17 @@ BUILT_IN = (
     *("job", "work", "config", "board", "players", "fence", "seed", "gpus", "job_dir", "out"),
     *("tree", "home", "tmp", "checkpoint", "python", "adapters"),
 )
-#: the input with weights of a heuristic, which known programs are given without being asked for it in `argv`
+#: Name of the input that holds heuristic weights. Known programs receive it even if `argv` does not reference it.
 WEIGHTS = "weights"
-#: programs that have scripts of a known project do what the loop needs; they run with that project's Python
+#: Directory of the adapters that connect a known project's scripts to the training pipeline. They run with that
+#: project's Python interpreter.
 ADAPTERS = Path(__file__).parents[1] / "adapters"
 
-#: the most named groups of a pattern; with the units of all rules they fit into the counts of a job
+#: Maximum number of named groups in a pattern, so that they fit into a job's counts with the output rules' units.
 MAX_GROUPS = 32
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@/+-]*")
-#: a point and a name follow in those of branches
+#: Matches a config key. The key of an experiment branch has an additional ".NAME" suffix.
 _CONFIG = re.compile(r"([^.]+)_([0-9]+)p(?:\..+)?|(.+)_([0-9]+)p")
 _BRACES = re.compile(r"\{\{|\}\}|\{([^{}]*)\}|[{}]")
 _EACH = re.compile(r"\{each:([^{}:]*)((?::\.[A-Za-z0-9.]+)?)\}")
@@ -46,12 +47,12 @@ _ENDING = re.compile(r"(.+):(\.[A-Za-z0-9.]+)")
 
 
 class TemplateError(Exception):
-    """The template does not fit the item; the text names the place and what is known there."""
+    """A template cannot be rendered for a work item. The message gives the field and the available placeholders."""
 
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """Where the files of a job are. `inputs` maps input names to files, `lists` prefixes to list files."""
+    """The file paths of a job. `inputs` maps input names to files, and `lists` maps prefixes to list files."""
 
     job_dir: Path
     python: str
@@ -60,46 +61,46 @@ class Paths:
 
 
 def seed_of(work: str) -> int:
-    """A seed in 0..2**31-1 from the id of an item, the same for all its jobs."""
+    """Derive a seed in 0..2**31-1 from a work item ID. All jobs of the item get the same seed."""
     return int.from_bytes(hashlib.sha256(work.encode()).digest()[:4], "big") & 0x7FFFFFFF
 
 
 def board_of(config: str) -> dict[str, str]:
-    """`board` and `players` of a config key such as hex8_2p; empty for any other text."""
-    found = _CONFIG.fullmatch(config)
-    return {"board": found[1] or found[3], "players": found[2] or found[4]} if found else {}
+    """Return `board` and `players` for a config key such as hex8_2p, or an empty dict for any other string."""
+    match = _CONFIG.fullmatch(config)
+    return {"board": match[1] or match[3], "players": match[2] or match[4]} if match else {}
 
 
 def list_prefixes(template: Template) -> tuple[str, ...]:
-    """Prefixes of `{inputs:PREFIX}` anywhere in the template; their list files must exist before `render`."""
-    found = {
+    """Return the prefix of each `{inputs:PREFIX}` placeholder. The list files must exist before `render` is called."""
+    prefixes = {
         name.removeprefix("inputs:")
         for _, text in _texts(template)
         for name in _BRACES.findall(text)
         if name.startswith("inputs:")
     }
-    return tuple(sorted(found))
+    return tuple(sorted(prefixes))
 
 
 def parameters(template: Template) -> set[str]:
-    """The names under which a template reads parameters of an item."""
-    named = {_plain(name) for name in _asked(template)} - {*BUILT_IN} | {*template.defaults}
-    return named | {"engine"} if engine_modes.program_of(template.argv) else named
+    """Return the names of the work item parameters that a template uses."""
+    names = {_plain(name) for name in _asked(template)} - {*BUILT_IN} | {*template.defaults}
+    return names | {"engine"} if engine_modes.program_of(template.argv) else names
 
 
 def missing(template: Template, work: AddWork, inputs: Collection[str]) -> list[str]:
-    """The names that the template asks for and that an item with these inputs does not fill."""
-    absent = {
+    """Return the template's placeholders that have no value for a work item with the given inputs."""
+    unavailable = {
         *(() if template.tree or template.project else ("tree",)),
         *(() if template.private else ("home", "tmp")),
         *(() if board_of(work.config) else ("board", "players")),
     }
-    given = {*BUILT_IN} - absent | {*work.params, *inputs, *template.defaults}
-    if all(_plain(name) in given for name in _asked(template)):
+    available = {*BUILT_IN} - unavailable | {*work.params, *inputs, *template.defaults}
+    if all(_plain(name) in available for name in _asked(template)):
         return []
-    texts = [one for _, text in _texts(template) for one in _for_each(text, inputs, work.params)]
-    asked = dict.fromkeys(_plain(name) for name in _names(tuple(texts)))
-    return [name for name in asked if name not in given]
+    texts = [expanded for _, text in _texts(template) for expanded in _for_each(text, inputs, work.params)]
+    required = dict.fromkeys(_plain(name) for name in _names(tuple(texts)))
+    return [name for name in required if name not in available]
 
 
 def _asked(template: Template) -> tuple[str, ...]:
@@ -108,105 +109,110 @@ def _asked(template: Template) -> tuple[str, ...]:
 
 @lru_cache(1024)
 def _names(texts: tuple[str, ...]) -> tuple[str, ...]:
-    """What stands in braces, without lists of inputs, which are always there."""
-    found = dict.fromkeys(name for text in texts for name in _BRACES.findall(text))
-    return tuple(name for name in found if name and not name.startswith("inputs:"))
+    """Return the placeholder names in the texts, except `{inputs:PREFIX}`, which always has a value."""
+    names = dict.fromkeys(name for text in texts for name in _BRACES.findall(text))
+    return tuple(name for name in names if name and not name.startswith("inputs:"))
 
 
 @lru_cache(1024)
 def _plain(name: str) -> str:
-    """`model` of `model:.npz` and of `each:model`."""
-    ending = _ENDING.fullmatch(name)
-    return (ending[1] if ending else name).removeprefix("each:")
+    """Strip the modifiers from a placeholder name. For example, `model:.npz` and `each:model` become `model`."""
+    extension_match = _ENDING.fullmatch(name)
+    return (extension_match[1] if extension_match else name).removeprefix("each:")
 
 
 def input_files(template: Template, files: Mapping[str, Path]) -> dict[str, Path]:
-    """What lies in `inputs/`: each input under its name, and under those with an ending that the template asks for."""
-    texts = [one for _, text in _texts(template) for one in _for_each(text, files)]
-    asked = {name for text in texts for name in _BRACES.findall(text)}
-    endings = (found for name in sorted(asked) if (found := _ENDING.fullmatch(name)))
-    return {**files, **{found[1] + found[2]: files[found[1]] for found in endings if found[1] in files}}
+    """Return the contents of `inputs/`: each input by name, plus an alias for each `{NAME:.EXT}` placeholder."""
+    texts = [expanded for _, text in _texts(template) for expanded in _for_each(text, files)]
+    placeholders = {name for text in texts for name in _BRACES.findall(text)}
+    extension_matches = (match for name in sorted(placeholders) if (match := _ENDING.fullmatch(name)))
+    return {**files, **{match[1] + match[2]: files[match[1]] for match in extension_matches if match[1] in files}}
 
 
 def list_file(prefix: str) -> str:
-    """The name of a list file; prefixes may contain slashes, file names may not."""
+    """Return the name of the list file for a prefix. Slashes in the prefix are escaped."""
     return f"inputs-{prefix.replace('/', '%2F')}.txt"
 
 
 def validate(template: Template) -> list[str]:
-    """What is wrong with a template for any item; empty when nothing is.
+    """Return the template's errors that do not depend on a work item, or an empty list if it is valid.
 
-    Fills it in as for an item with all parameters and inputs, and compiles its patterns.
+    The template is rendered as if every parameter and input were available, and its patterns are compiled.
     """
     problems = []
-    for place, text in _texts(template):
+    for location, text in _texts(template):
         try:
-            _fill(place, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ())
+            _fill(location, text, lambda name: "" if name.startswith("inputs:") or _NAME.fullmatch(name) else None, ())
         except TemplateError as error:
             problems.append(str(error))
         if "\0" in text:
-            problems.append(f"{place} contains a zero byte")
-        if _EACH.search(text) and not place.startswith("argv["):
-            problems.append(f"{place} has {{each:...}}, which repeats an argument and stands in argv only")
-    problems += [f"env has the name {k!r}, which no variable can have" for k in template.env if not k or "=" in k]
+            problems.append(f"{location} contains a NUL byte")
+        if _EACH.search(text) and not location.startswith("argv["):
+            problems.append(f"{location} uses {{each:...}}, which repeats an argument and is allowed only in argv")
+    problems += [f"env contains the invalid variable name {k!r}" for k in template.env if not k or "=" in k]
     if not template.argv[0].strip():
-        problems.append("argv[0] is empty; it names the program")
+        problems.append("argv[0] is empty; set it to the program to run")
     if template.tree and not PurePosixPath(template.tree).is_absolute():
-        problems.append(f"tree {template.tree!r} is no absolute path of a directory on the nodes")
+        problems.append(f"tree {template.tree!r} must be the absolute path of a directory on the nodes")
     codes = [code for code in template.exit_codes if not 0 < code < 256]
-    problems += [f"exit_codes names {code}; a program that fails exits with 1 to 255" for code in codes]
-    for place, text, groups in (
+    problems += [f"exit_codes contains {code}, but failure exit codes must be from 1 to 255" for code in codes]
+    for location, text, groups in (
         ("progress", template.progress, True),
         ("summary", template.summary, True),
         ("transient", template.transient, False),
     ):
-        problems += _pattern(place, text, groups)
+        problems += _pattern(location, text, groups)
     for rule in template.outputs:
         problems += _rule(rule, template)
     return problems
 
 
-def _pattern(place: str, text: str, groups: bool) -> list[str]:
+def _pattern(location: str, text: str, needs_groups: bool) -> list[str]:
     if not text:
         return []
     try:
         compiled = regex.compile(text)
     except regex.error as error:
-        return [f"{place} {text!r} is no regular expression: {error}"]
-    if groups and not compiled.groupindex:
-        return [f"{place} {text!r} has no named group; write what it counts as (?P<games>[0-9]+)"]
+        return [f"{location} {text!r} is not a valid regular expression: {error}"]
+    if needs_groups and not compiled.groupindex:
+        return [f"{location} {text!r} has no named group; capture each count in a group such as (?P<games>[0-9]+)"]
     if len(compiled.groupindex) > MAX_GROUPS:
-        return [f"{place} has {len(compiled.groupindex)} named groups, {MAX_GROUPS} are taken"]
+        return [f"{location} has {len(compiled.groupindex)} named groups, but the limit is {MAX_GROUPS}"]
     return []
 
 
 def _rule(rule: OutputRule, template: Template) -> list[str]:
-    place = f"the output {rule.glob!r}"
+    location = f"the output {rule.glob!r}"
     parts = PurePosixPath(rule.glob).parts
     if rule.glob.startswith("/") or ".." in parts or "**" in parts or "\0" in rule.glob:
-        return [f"{place} must stay below out/: no leading slash, no '..', no '**'"]
-    found = []
+        return [f"{location} must be inside out/ and cannot contain a leading slash, '..' or '**'"]
+    problems = []
     if parts[:1] == ("tree",) and not (template.tree or template.project):
-        found.append(f"{place} begins with tree/, and the template has no tree")
+        problems.append(f"{location} starts with tree/, but the template has no tree")
     if parts[:1] == ("home",) and not template.private:
-        found.append(f"{place} begins with home/, and the template is not private")
-    for way in filter(None, (rule.count, *rule.counts.values())):
-        how, _, what = way.partition(":")
-        if how not in ("lines", "rows", "npz", "json") or bool(what) != (how != "lines"):
-            found.append(f"{place} counts {way!r}; known are lines, rows:TABLE, npz:ARRAY and json:KEY")
+        problems.append(f"{location} starts with home/, but the template is not private")
+    for method in filter(None, (rule.count, *rule.counts.values())):
+        kind, _, argument = method.partition(":")
+        if kind not in ("lines", "rows", "npz", "json") or bool(argument) != (kind != "lines"):
+            problems.append(
+                f"{location} has the invalid count method {method!r}; expected lines, rows:TABLE, npz:ARRAY or json:KEY"
+            )
     if rule.distinct and (not rule.count or rule.distinct.count(":") not in (0, 2)):
-        found.append(f"{place} has distinct {rule.distinct!r}; it is a JSON key or TABLE:GAME:MOVE, of what is counted")
+        problems.append(
+            f"{location} has distinct {rule.distinct!r}; "
+            "distinct requires count and must be a JSON key or TABLE:GAME:MOVE"
+        )
     if bool(rule.count) != bool(rule.unit):
-        found.append(f"{place} needs both count and unit, or neither")
-    return found
+        problems.append(f"{location} must set both count and unit, or neither")
+    return problems
 
 
 def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited: Mapping[str, str]) -> ShimOrder:
-    """Fill in the template for one job; the limits of the order are left to the caller.
+    """Render the template for one job. The caller sets the limits in the returned order.
 
-    `inherited` is the environment that the program starts from, without RINGRIFT_ variables (configuration and secrets
-    of the node). Variables of the template override it, and those of the workload contract override both. Raises
-    TemplateError.
+    `inherited` is the base environment. Its RINGRIFT_ variables are removed, because they hold the node's configuration
+    and secrets. Template variables override the base environment, and the variables of the workload contract override
+    both. Raises TemplateError.
     """
     built_in = {
         "job": job.job,
@@ -233,28 +239,28 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
         if name.startswith("inputs:"):
             path = paths.lists.get(name.removeprefix("inputs:"))
             return str(path) if path else None
-        if ending := _ENDING.fullmatch(name):
-            path = paths.inputs.get(ending[1]) if ending[1] not in params else None
-            return f"{path}{ending[2]}" if path else value(ending[1])
+        if extension_match := _ENDING.fullmatch(name):
+            path = paths.inputs.get(extension_match[1]) if extension_match[1] not in params else None
+            return f"{path}{extension_match[2]}" if path else value(extension_match[1])
         if name in params:
             return params[name]
         if name in paths.inputs:
             return str(paths.inputs[name])
         return built_in.get(name, template.defaults.get(name))
 
-    known = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN)
+    available_names = (*sorted({*work.params, *template.defaults}), *sorted(paths.inputs)[:20], *BUILT_IN)
 
     def fill(place: str, text: str) -> str:
-        filled = _fill(place, text, value, known)
+        filled = _fill(place, text, value, available_names)
         if "\0" in filled:
-            raise TemplateError(f"{place} contains a zero byte after it was filled in")
+            raise TemplateError(f"{place} contains a NUL byte after placeholder substitution")
         return filled
 
-    told = engine_modes.weighing(template.argv, {**template.defaults, **work.params})
+    weight_args = engine_modes.weighing(template.argv, {**template.defaults, **work.params})
     argv = tuple(
-        fill(f"argv[{i}]", one)
-        for i, text in enumerate((*template.argv, *(told if WEIGHTS in paths.inputs else ())))
-        for one in _for_each(text, paths.inputs, work.params)
+        fill(f"argv[{i}]", expanded)
+        for i, text in enumerate((*template.argv, *(weight_args if WEIGHTS in paths.inputs else ())))
+        for expanded in _for_each(text, paths.inputs, work.params)
     )
     result = tuple(fill(f"result[{i}]", text) for i, text in enumerate(template.result))
     variables = {name: fill(f"env {name}", text) for name, text in template.env.items()}
@@ -264,13 +270,13 @@ def render(template: Template, work: AddWork, job: Job, paths: Paths, inherited:
 
 
 def _for_each(text: str, inputs: Collection[str], params: Collection[str] = ()) -> list[str]:
-    """An argument with `{each:PREFIX}` once for each of those inputs by name, else for the parameter of that name."""
-    found = _EACH.search(text)
-    if not found:
+    """Expand an `{each:PREFIX}` argument for each matching input, or for the parameter PREFIX if no input matches."""
+    match = _EACH.search(text)
+    if not match:
         return [text]
-    names = sorted(name for name in inputs if name.startswith(found[1]))
-    names = names or [name for name in params if name == found[1]]
-    return [text.replace(found[0], f"{{{name}{found[2]}}}") for name in names]
+    names = sorted(name for name in inputs if name.startswith(match[1]))
+    names = names or [name for name in params if name == match[1]]
+    return [text.replace(match[0], f"{{{name}{match[2]}}}") for name in names]
 
 
 def _texts(template: Template) -> list[tuple[str, str]]:
@@ -280,21 +286,21 @@ def _texts(template: Template) -> list[tuple[str, str]]:
     return [*places, ("cwd", template.cwd)]
 
 
-def _fill(place: str, text: str, value: Callable[[str], str | None], known: tuple[str, ...]) -> str:
-    # The text of a variable may be a secret.
-    shown = place if place.startswith("env ") else f"{place} {text!r}"
+def _fill(place: str, text: str, value: Callable[[str], str | None], available_names: tuple[str, ...]) -> str:
+    # Do not quote the value of an environment variable, because it may be a secret.
+    location = place if place.startswith("env ") else f"{place} {text!r}"
 
-    def one(match: re.Match[str]) -> str:
-        whole = match.group()
-        if whole in ("{{", "}}"):
-            return whole[0]
-        if whole in ("{", "}"):
-            raise TemplateError(f"{shown} has a single {whole!r}; write it twice if it is meant as text")
+    def substitute(match: re.Match[str]) -> str:
+        token = match.group()
+        if token in ("{{", "}}"):
+            return token[0]
+        if token in ("{", "}"):
+            raise TemplateError(f"{location} has an unmatched {token!r}; write it twice for a literal brace")
         name = match.group(1)
-        found = value(name)
-        if found is None:
-            names = f"; known here are {', '.join(known)}" if known else ""
-            raise TemplateError(f"{shown} asks for {{{name}}}, which nothing provides{names}")
-        return found
+        replacement = value(name)
+        if replacement is None:
+            names = f"; available placeholders: {', '.join(available_names)}" if available_names else ""
+            raise TemplateError(f"{location} uses the unknown placeholder {{{name}}}{names}")
+        return replacement
 
-    return _BRACES.sub(one, text)
+    return _BRACES.sub(substitute, text)

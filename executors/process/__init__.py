@@ -1,4 +1,4 @@
-"""The shim that supervises a job's process, and process control.
+"""The shim that supervises a job's process, and functions that control shims.
 
-`shim`, `control` and `tree_commit` are sent to SSH hosts, so they use only the standard library of Python 3.8.
+`shim`, `control` and `tree_commit` are uploaded to SSH hosts, so they use only the Python 3.8 standard library.
 """

@@ -1,7 +1,7 @@
-"""Starts, finds, signals and ends shims, and makes job directories.
+"""Starts, finds, signals and kills shims, and creates job directories.
 
-Standard library only, for Python 3.8: this file is sent to SSH hosts together with `shim`. A process is identified by
-(boot id, pid, start ticks), since the kernel gives a pid to another process sooner or later.
+This module is uploaded to SSH hosts together with `shim`, so it uses only the Python 3.8 standard library. A process is
+identified by (boot ID, PID, start time), because the kernel reuses PIDs.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ from typing import Any, NamedTuple
 from executors.process import shim, tree_commit
 from executors.storage.file_copies import NotInstalled, copy_tree
 
-#: the soft limit of open files at the start of this process; a node raises its own, its programs get this one
+#: The soft limit on open files when this process started. A node raises its own limit, but jobs get the original.
 OPEN_FILES = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-#: how long a shim may take to kill its program
+#: Time allowed for a shim to kill its job.
 SHIM_KILL_S = 5.0
-#: the command of `shim`; names and arguments are in UTF-8, whatever the locale of the machine
+#: The command that runs `shim`. File names and arguments use UTF-8 regardless of the machine's locale.
 SHIM = (sys.executable, "-X", "utf8", "-I", "-S", shim.__file__)
-#: The variable that marks a shim with its job directory. The name must stay, although the process is called a shim: an
-#: upgraded agent finds by it the shims that an earlier release started.
+#: The environment variable that marks a shim with its job directory. Do not rename it: after an upgrade, the agent uses
+#: it to find shims that an earlier release started.
 SHIM_VARIABLE = "RINGRIFT_KEEPER"
 
 
 def restore_open_files() -> None:
-    """Return to the soft limit of open files at the start of this process."""
-    with contextlib.suppress(OSError, ValueError):  # the hard limit was lowered meanwhile
+    """Restore the soft limit on open files to its value when this process started."""
+    with contextlib.suppress(OSError, ValueError):  # The hard limit may have been lowered since then.
         resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 
 
 class ProcessIdentity(NamedTuple):
-    """One process of one boot. `ticks` is its start time in the unit of the kernel."""
+    """Uniquely identifies a process across reboots and PID reuse. `ticks` is its start time in kernel ticks."""
 
     boot_id: str
     pid: int
@@ -48,13 +48,13 @@ class ProcessIdentity(NamedTuple):
 
 
 def start_ticks(pid: int) -> int:
-    """The start time of a process; 0 when it has ended, also for a zombie."""
+    """Return a process's start time, or 0 if it has exited or is a zombie."""
     stat = shim.proc_stat(pid)
     if stat is not None:
         return 0 if stat[0] in "ZX" else stat[1]
     if platform.system() == "Linux":
         return 0
-    import psutil  # not on a host without an agent, which runs Linux
+    import psutil  # Not reached on SSH hosts, which always run Linux.
 
     try:
         process = psutil.Process(pid)
@@ -64,35 +64,34 @@ def start_ticks(pid: int) -> int:
 
 
 def alive(process: ProcessIdentity, boot_id: str) -> bool:
-    """Whether exactly this process still runs."""
+    """Return whether the process is still running. A different process that reused the PID does not count."""
     return process.boot_id == boot_id and process.ticks != 0 and start_ticks(process.pid) == process.ticks
 
 
 def private_dir(path: Path) -> None:
-    """Make a directory that only this user can read, or close an existing one to others. Raises OSError."""
+    """Create a directory that only this user can access, or restrict an existing directory. Raises OSError."""
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     _close_to_others(path, 0o700)
 
 
 def private_file(path: Path) -> None:
-    """Make a file that only this user can read, or close an existing one to others. Raises OSError."""
+    """Create a file that only this user can access, or restrict an existing file. Raises OSError."""
     path.touch(mode=0o600)
     _close_to_others(path, 0o600)
 
 
 def _close_to_others(path: Path, mode: int) -> None:
     if path.stat().st_mode & 0o077:
-        with contextlib.suppress(PermissionError):  # some file systems have no modes
+        with contextlib.suppress(PermissionError):  # Some file systems do not support permissions.
             path.chmod(mode)
 
 
 def create_job_dir(
     job_dir: Path, private: Sequence[str], tree: str, checkpoint: Path, leave_out: Sequence[str] = ()
 ) -> str:
-    """Make a job directory with its private directories, its copy of a source tree and the link to its checkpoint.
+    """Create a job directory with private subdirectories, a copy of the source tree, and a checkpoint link.
 
-    Returns the commit of the tree, as far as git knows it.
-    Raises NotInstalled and OSError.
+    Return the tree's Git commit, or "" if it is unknown. Raises NotInstalled and OSError.
     """
     (job_dir / "out").mkdir(parents=True)
     (job_dir / "inputs").mkdir()
@@ -106,31 +105,31 @@ def create_job_dir(
 
 
 def require_program(argv: Sequence[str], cwd: str, env: Mapping[str, str]) -> None:
-    """Raises NotInstalled when a program, or the directory where it starts, is not on this machine."""
+    """Raise NotInstalled if the executable or its working directory does not exist on this machine."""
     if not Path(cwd).is_dir():
-        raise NotInstalled(f"{cwd}, where it starts, is no directory on {platform.node()}; make it there", [cwd])
+        raise NotInstalled(f"the working directory {cwd} does not exist on {platform.node()}; create it there", [cwd])
     folders = [cwd] if "/" in argv[0] else os.get_exec_path(env)
     paths = [str(Path(cwd, folder, argv[0])) for folder in folders]
     if not any(map(os.path.exists, paths)):
-        text = f"the program {argv[0]} could not be started: it is not on {platform.node()}"
+        text = f"the program {argv[0]} could not be started: it was not found on {platform.node()}"
         raise NotInstalled(f"{text}; install it there, or change the template", paths)
 
 
 def start(
     job_dir: Path, order: Mapping[str, Any], lease_ends_at_s: float, boot_id: str, secrets: Mapping[str, str]
 ) -> ProcessIdentity:
-    """Write order and lease into an existing job directory and start a shim in its own session. Raises OSError.
+    """Write order.json and the lease to an existing job directory, and start a shim in a new session.
 
-    `secrets` are variables of the program that are written nowhere.
+    `secrets` are environment variables for the job that are never written to disk. Raises OSError.
     """
     shim.write_lease(str(job_dir), lease_ends_at_s)
     shim.write_atomically(str(job_dir / "order.json"), json.dumps({**order, "open_files": OPEN_FILES}))
     log = os.open(job_dir / "shim.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o640)
     try:
-        # Not os.posix_spawn: the interpreters of conda and uv are built without its `setsid` argument.
+        # Avoid os.posix_spawn, because the Python builds of conda and uv do not support its `setsid` argument.
         process = subprocess.Popen(
             [*SHIM, str(job_dir)],
-            # the variable by which a shim is found whose process was not recorded in time
+            # SHIM_VARIABLE allows the shim to be found even if its PID was never recorded.
             env={**_bare_environment(), SHIM_VARIABLE: str(job_dir), shim.SECRETS: json.dumps(dict(secrets))},
             stdin=subprocess.DEVNULL,
             stdout=log,
@@ -139,32 +138,32 @@ def start(
         )
     finally:
         os.close(log)
-    # `reap` collects the shim. Without a return code, subprocess would later wait for a pid that may have been reused.
+    # `reap` waits for the shim. Without a return code, subprocess would later wait for a PID that may be reused.
     process.returncode = 0
     return ProcessIdentity(boot_id, process.pid, start_ticks(process.pid))
 
 
 def _bare_environment() -> dict[str, str]:
-    """The variables that an interpreter needs, without the secrets of the node."""
+    """Return the minimal environment that Python needs, which excludes the node's secrets."""
     return {k: v for k, v in os.environ.items() if k in ("PATH", "LANG", "LC_ALL", "LD_LIBRARY_PATH", "HOME")}
 
 
 def find_marked(job_dir: Path, name: str) -> list[int]:
-    """Processes with this job directory in their environment variable `name`."""
+    """Return the PIDs of processes whose environment variable `name` is set to the job directory."""
     if Path("/proc/self/environ").exists():
         return shim.find_marked(str(job_dir), name)
     import psutil
 
-    found = []
+    pids = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):
             if process.environ().get(name) == str(job_dir):
-                found.append(process.pid)
-    return found
+                pids.append(process.pid)
+    return pids
 
 
 def find_shim(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
-    """The live shim of a job, by its environment. Its guard has the same variable, but leads no session."""
+    """Find a job's running shim by its environment. The guard has the same variable, but is not a session leader."""
     for pid in find_marked(job_dir, SHIM_VARIABLE):
         with contextlib.suppress(ProcessLookupError):
             if os.getsid(pid) == pid and (ticks := start_ticks(pid)):
@@ -173,39 +172,40 @@ def find_shim(job_dir: Path, boot_id: str) -> ProcessIdentity | None:
 
 
 def stop(process: ProcessIdentity, boot_id: str) -> bool:
-    """Ask the shim to end its program with grace; False when the shim is gone."""
+    """Signal the shim to stop its job gracefully. Return False if the shim has already exited."""
     return _signal(process, boot_id, signal.SIGTERM)
 
 
 def kill(process: ProcessIdentity, boot_id: str) -> bool:
-    """Ask the shim to end its program at once; False when the shim is gone."""
+    """Signal the shim to kill its job immediately. Return False if the shim has already exited."""
     return _signal(process, boot_id, signal.SIGUSR1)
 
 
 def force_kill(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
-    """Kill a shim that ignores signals, and its program; blocks. False when something survived SIGKILL."""
+    """Kill an unresponsive shim and its job. This call blocks. Return False if a process survived SIGKILL."""
     _signal(process, boot_id, signal.SIGKILL)
     return end_leftovers(job_dir, boot_id)
 
 
 def end(process: ProcessIdentity, job_dir: Path, boot_id: str) -> bool:
-    """End a shim and its program at once; blocks. False when something survived SIGKILL.
+    """Kill a shim and its job. This call blocks. Return False if a process survived SIGKILL.
 
-    The shim gets time to do it itself: killed between fork and exec, it would leave a child that cannot be found.
+    The shim is first given time to kill the job itself. If the shim were killed between fork and exec, its child could
+    not be found.
     """
     kill(process, boot_id)
     deadline = time.monotonic() + SHIM_KILL_S
     while alive(process, boot_id) and time.monotonic() < deadline:
-        time.sleep(0.01)  # an adopted shim is not our child, so the kernel does not tell of its end
+        time.sleep(0.01)  # Poll, because a shim from an earlier node process is not our child and cannot be waited for.
     ended = force_kill(process, job_dir, boot_id)
     reap(process.pid)
     return ended
 
 
 def open_process(pid: int) -> int | None:
-    """A pidfd, which stays with its process when the pid is used again; None where the system has none.
+    """Return a pidfd, which is safe against PID reuse, or None if pidfds are not available.
 
-    The kernel (before Linux 5.3) or a container may refuse the call although Python has it. Raises ProcessLookupError.
+    The kernel (before Linux 5.3) or a container may reject the call even if Python has it. Raises ProcessLookupError.
     """
     try:
         return os.pidfd_open(pid)
@@ -215,13 +215,13 @@ def open_process(pid: int) -> int | None:
         return None
 
 
-def _signal(process: ProcessIdentity, boot_id: str, number: int) -> bool:
+def _signal(process: ProcessIdentity, boot_id: str, signal_number: int) -> bool:
     with contextlib.suppress(ProcessLookupError):
         fd = open_process(process.pid)
         try:
-            # Checked after the pidfd was opened: from here on it cannot be another process.
+            # Verify the identity after opening the pidfd, which from then on always refers to the same process.
             if alive(process, boot_id):
-                _send(process.pid, fd, number)
+                _send(process.pid, fd, signal_number)
                 return True
         finally:
             if fd is not None:
@@ -230,7 +230,7 @@ def _signal(process: ProcessIdentity, boot_id: str, number: int) -> bool:
 
 
 def _send(pid: int, fd: int | None, number: int) -> None:
-    """Raises ProcessLookupError."""
+    """Send a signal, through the pidfd if possible. Raises ProcessLookupError."""
     try:
         if fd is None:
             os.kill(pid, number)
@@ -239,20 +239,21 @@ def _send(pid: int, fd: int | None, number: int) -> None:
     except ProcessLookupError:
         raise
     except (AttributeError, OSError):
-        os.kill(pid, number)  # a container or a build of Python may have pidfd_open without pidfd_send_signal
+        os.kill(pid, number)  # Some containers and Python builds have pidfd_open but not pidfd_send_signal.
 
 
 def reap(pid: int) -> None:
-    """Reap a process if it is an ended child."""
-    # ChildProcessError: an earlier node process started it.
+    """Reap the process if it is a child that has exited."""
+    # ChildProcessError means that an earlier node process started the process.
     with contextlib.suppress(ChildProcessError):
         os.waitpid(pid, os.WNOHANG)
 
 
 def end_leftovers(job_dir: Path, boot_id: str) -> bool:
-    """Kill what is left of a job whose shim is gone; blocks for up to 5 s. False when something survived SIGKILL.
+    """Kill the remaining processes of a job whose shim has exited. Return False if any survived SIGKILL.
 
-    The processes are found by the recorded group, and by the job directory in their environment.
+    Processes are found by the recorded process group, and by the job directory in their environment. This call blocks
+    for up to 5 seconds.
     """
     group = shim.recorded_group(str(job_dir))
     for pid in find_marked(job_dir, "RINGRIFT_JOB_DIR"):
@@ -262,14 +263,14 @@ def end_leftovers(job_dir: Path, boot_id: str) -> bool:
 
 
 class ResultCommandError(Exception):
-    """Why a result command gave no result."""
+    """A template's result command failed. The message gives the reason."""
 
 
-def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, most: int) -> bytes:
-    """Run the result command of an ended job and return what it prints; blocks. Its stderr is in result-command.log.
+def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, max_bytes: int) -> bytes:
+    """Run a finished job's result command and return its stdout. Its stderr is written to result-command.log.
 
-    The command and its environment are those of order.json; `argv` is used when that has no command. Raises
-    ResultCommandError.
+    The command and its environment are read from order.json. `argv` is used only if that file has no result command.
+    This call blocks. Raises ResultCommandError.
     """
     argv = (shim.read_record(str(job_dir / "order.json")) or {}).get("result") or argv
     log = job_dir / "result-command.log"
@@ -282,38 +283,39 @@ def run_result_command(job_dir: Path, argv: Sequence[str], within_s: float, most
             stderr=stderr,
             start_new_session=True,
         )
-        output, late = _read_output(process, time.monotonic() + within_s, most), process.poll() is None
-        if late:
+        output, timed_out = _read_output(process, time.monotonic() + within_s, max_bytes), process.poll() is None
+        if timed_out:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-    if len(output) > most:
-        raise ResultCommandError(f"its result command {argv[0]} printed more than the {most} bytes that are read")
-    if late:
-        raise ResultCommandError(f"its result command {argv[0]} did not end within {within_s:g} s")
+    if len(output) > max_bytes:
+        raise ResultCommandError(f"the output of the result command {argv[0]} exceeds the limit of {max_bytes} bytes")
+    if timed_out:
+        raise ResultCommandError(f"the result command {argv[0]} did not finish within {within_s:g} s")
     if process.returncode == shim.NOT_STARTED:
-        raise ResultCommandError(f"its result command did not start: {log.read_text(errors='replace')[-1000:].strip()}")
+        raise ResultCommandError(f"the result command did not start: {log.read_text(errors='replace')[-1000:].strip()}")
     if process.returncode != 0:
-        raise ResultCommandError(f"its result command {argv[0]} exited with {process.returncode}; see {log.name}")
+        raise ResultCommandError(f"the result command {argv[0]} exited with code {process.returncode}; see {log.name}")
     return output
 
 
-def _read_output(process: subprocess.Popen[bytes], until_s: float, most: int) -> bytes:
-    """What a process prints until it ends, until `until_s`, or until that is more than `most` bytes; blocks.
+def _read_output(process: subprocess.Popen[bytes], deadline_s: float, max_bytes: int) -> bytes:
+    """Read a process's output until it exits, the deadline passes, or the output exceeds the size limit.
 
-    The pipe need not be closed: a process that it left behind may hold that open for ever.
+    This does not wait for the pipe to close, because a leftover child process could keep it open indefinitely.
     """
-    assert process.stdout is not None  # it was started with a pipe
+    assert process.stdout is not None  # The process was started with stdout=PIPE.
     output, pipe = bytearray(), process.stdout.fileno()
     with process.stdout:
         os.set_blocking(pipe, False)
-        while len(output) <= most:
-            ended = process.poll() is not None  # checked before the read: nothing is printed after the end
+        while len(output) <= max_bytes:
+            ended = process.poll() is not None  # Check before reading, so that no final output is missed.
             data = b""
             with contextlib.suppress(BlockingIOError):
                 data = os.read(pipe, 65536)
             output += data
-            if not data and (ended or time.monotonic() >= until_s):
+            if not data and (ended or time.monotonic() >= deadline_s):
                 break
             if not data:
-                time.sleep(0.01)  # the pipe may be closed long before the end, so it cannot be waited for
+                # Poll instead of using select, because the pipe may close long before the process exits.
+                time.sleep(0.01)
     return bytes(output)

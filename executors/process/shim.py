@@ -1,28 +1,28 @@
-"""The process over one job: starts its program, watches its lease and records its exit code.
+"""The shim, which supervises one job: it starts the job's process, enforces the lease and records the exit status.
 
-    python -X utf8 -I -S shim.py JOB_DIR                 runs the program of the job
-    python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another program in the environment of the job
+    python -X utf8 -I -S shim.py JOB_DIR                 runs the job
+    python -X utf8 -I -S shim.py JOB_DIR PROGRAM ...     runs another command in the job's environment
 
-    order.json   read once       argv, env, cwd, nice, cpus, open_files, grace_s, margin_s, max_log_bytes, and pipes for
-                                 stdin and stdout where somebody talks with the program
-    lease        read each time  the boot-time second at which the lease is over
-    pids.json    written         after the start: pid, pgid, start ticks of the program
-    exit.json    written last    how the program ended; by rename, so it is complete or missing
-    stdout.log, stderr.log       output of the program; halved when a file grows over max_log_bytes
+    order.json   read once        argv, env, cwd, nice, cpus, open_files, grace_s, margin_s, max_log_bytes, and the
+                                  stdin and stdout pipes of an interactive job
+    lease        read repeatedly  the lease expiry, in seconds on the boot-time clock
+    pids.json    written first    PID, process group and start time of the job's process
+    exit.json    written last     the exit status; written atomically, so it is either complete or missing
+    stdout.log, stderr.log        the job's output; rotated when a file exceeds max_log_bytes
 
-    signal or time               what the shim does
-    SIGTERM                      SIGTERM to the program's group, SIGKILL after the grace
-    SIGUSR1                      SIGKILL to the group at once
-    lease - margin - grace       the same as SIGTERM
-    lease - margin               SIGKILL to the group
+    signal or time                action of the shim
+    SIGTERM                       send SIGTERM to the job's process group, then SIGKILL after the grace period
+    SIGUSR1                       send SIGKILL to the process group immediately
+    lease - margin - grace        same as for SIGTERM
+    lease - margin                send SIGKILL to the process group
 
-A child process, the guard, waits until the shim is gone without an exit.json, or has let a lease lapse because it is
-frozen, and then kills everything of the job. So the lease holds even when shim and node process are both killed. A
-guard that is killed is replaced.
+The shim forks a watchdog process, the guard. The guard kills all of the job's processes if the shim exits without
+writing exit.json, or if the shim is frozen and fails to enforce the lease. The lease is therefore enforced even if both
+the shim and the node process are killed. If the guard is killed, the shim starts a new guard.
 
-The shim outlives the node process, so it depends on nothing that an upgrade could change: one file, the standard
-library, started without `site`. The node process imports the file formats from here. The file is also sent to SSH hosts
-and therefore runs on Python 3.8.
+The shim outlives the node process, so it must not depend on anything that an upgrade could change. It is a single file
+that uses only the standard library and starts without `site`. The node process imports the file formats from this
+module. The file is also uploaded to SSH hosts, so it must run on Python 3.8.
 """
 
 # pathlib would double the start-up time.
@@ -38,38 +38,38 @@ import signal
 import sys
 import time
 
-#: importing typing would take a fifth of the start-up time; annotations do not need it at run time
+#: Importing typing would account for a fifth of the startup time, and annotations do not need it at run time.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-#: The longest sleep. Timers stand still while a machine is suspended, the boot-time clock does not.
+#: Maximum sleep time. Timers pause while the machine is suspended, but the boot-time clock keeps running.
 LONGEST_SLEEP_S = 1.0
-#: how long a group may take to disappear after SIGKILL (a process may be in an uninterruptible read)
+#: Time allowed for a process group to exit after SIGKILL. A process may be in an uninterruptible read.
 KILL_S = 5.0
-#: <linux/prctl.h>
+#: From <linux/prctl.h>.
 PR_SET_CHILD_SUBREAPER = 36
-#: the exit code of a program that could not be started, as in shells
+#: Exit code for a command that could not be started, as in shells.
 NOT_STARTED = 127
-#: the variable of a shim with further variables of its program as JSON, which are in no file
+#: Environment variable that passes the job's secrets to the shim as JSON, so that they are never written to disk.
 SECRETS = "RINGRIFT_PROGRAM_ENV"
-#: a program may be between fork and exec when its shim dies, without the variable that marks it
+#: Time allowed for a forked process to call exec. Until then, it lacks the environment variable that identifies it.
 EXEC_S = 0.1
 
 
 def boot_s() -> float:
-    """Seconds since some fixed moment of this boot, counting suspended time."""
-    # CLOCK_MONOTONIC stops during sleep on Linux and goes on during sleep on macOS.
+    """Return the boot-time clock in seconds, which includes time spent suspended."""
+    # CLOCK_MONOTONIC pauses during suspend on Linux, but keeps running on macOS.
     clock = getattr(time, "CLOCK_BOOTTIME", None)
     return time.clock_gettime(time.CLOCK_MONOTONIC if clock is None else clock)
 
 
 def write_atomically(path: str, text: str) -> None:
-    """Replace a small file by rename: readers see the old or the new text. Other users cannot read it."""
-    beside = f"{path}.{os.getpid()}.partial"
-    with open(beside, "w", encoding="utf-8", opener=_private) as file:
+    """Atomically replace a small file, so that readers see the old or the new text. Other users cannot read it."""
+    temp_path = f"{path}.{os.getpid()}.partial"
+    with open(temp_path, "w", encoding="utf-8", opener=_private) as file:
         file.write(text)
-    os.replace(beside, path)
+    os.replace(temp_path, path)
 
 
 def _private(path: str, flags: int) -> int:
@@ -77,21 +77,21 @@ def _private(path: str, flags: int) -> int:
 
 
 def write_lease(job_dir: str, ends_at_s: float) -> None:
-    """Set the boot-time second at which the lease is over."""
+    """Write the lease expiry, in seconds on the boot-time clock."""
     write_atomically(f"{job_dir}/lease", f"{ends_at_s:.3f}\n")
 
 
-def read_lease(job_dir: str, otherwise: float) -> float:
-    """The boot-time second at which the lease is over; `otherwise` when the file cannot be read."""
+def read_lease(job_dir: str, default: float) -> float:
+    """Return the lease expiry in seconds on the boot-time clock, or the given default if the file is unreadable."""
     try:
         with open(f"{job_dir}/lease", encoding="utf-8") as file:
             return float(file.read(64))
     except (OSError, ValueError):
-        return otherwise
+        return default
 
 
 def read_record(path: str) -> dict[str, Any] | None:
-    """A JSON object written by `write_atomically`, or None when it is not there."""
+    """Return the JSON object that `write_atomically` wrote to a file, or None if it is missing or invalid."""
     try:
         with open(path, encoding="utf-8") as file:
             value = json.loads(file.read(1 << 20))
@@ -101,7 +101,7 @@ def read_record(path: str) -> dict[str, Any] | None:
 
 
 def proc_stat(pid: int) -> tuple[str, int] | None:
-    """State letter and start ticks of a process from /proc; None when it is gone or there is no /proc."""
+    """Return a process's state letter and start time from /proc, or None if the process or /proc does not exist."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             fields = file.read(4096).rpartition(b")")[2].split()
@@ -111,9 +111,9 @@ def proc_stat(pid: int) -> tuple[str, int] | None:
 
 
 def find_marked(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
-    """Processes with this job directory in their environment variable `name`, whatever group they moved to."""
+    """Return the PIDs of processes, in any process group, whose environment variable `name` is the job directory."""
     marker = f"{name}=".encode() + os.fsencode(job_dir)
-    found = []
+    pids = []
     try:
         entries = os.listdir("/proc")
     except OSError:
@@ -127,28 +127,28 @@ def find_marked(job_dir: str, name: str = "RINGRIFT_JOB_DIR") -> list[int]:
         except OSError:
             continue
         if marker in environment.split(b"\0"):
-            found.append(int(entry))
-    return found
+            pids.append(int(entry))
+    return pids
 
 
 def adopt_orphans() -> None:
-    """Become the parent of orphaned descendants of the program (Linux only).
+    """Become the parent (subreaper) of the job's orphaned descendants. Linux only.
 
-    A grandchild with a session of its own and an empty environment cannot be found otherwise. Call this before the
-    program starts, since only later orphans are adopted.
+    This is the only way to find a grandchild that has its own session and an empty environment. Call this before
+    starting the job, because only processes that are orphaned afterwards are adopted.
     """
     if sys.platform != "linux":
         return
     try:
-        import ctypes  # not needed elsewhere, and it takes a millisecond or two
+        import ctypes  # Imported lazily, because the import takes 1 to 2 ms.
 
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     except (ImportError, OSError, AttributeError):
-        pass  # Python without ctypes, or a C library without prctl; orphans are still found by their environment
+        pass  # ctypes or prctl is unavailable. Orphans can still be found by their environment.
 
 
 def children() -> list[int]:
-    """The children of this process, adopted ones included; none where the kernel does not list them."""
+    """Return this process's children, including adopted orphans, or [] if the kernel does not list them."""
     try:
         with open(f"/proc/{os.getpid()}/task/{os.getpid()}/children", encoding="utf-8") as file:
             return [int(pid) for pid in file.read().split()]
@@ -157,7 +157,7 @@ def children() -> list[int]:
 
 
 def end_orphans(deadline: float, guard: int) -> None:
-    """SIGKILL adopted processes, and those that they leave, until a boot-time second."""
+    """Kill adopted processes and their descendants, until none remain or the boot-time `deadline` passes."""
     while (orphans := [pid for pid in children() if pid != guard]) and boot_s() < deadline:
         for pid in orphans:
             try:
@@ -165,40 +165,40 @@ def end_orphans(deadline: float, guard: int) -> None:
                 os.waitpid(pid, os.WNOHANG)
             except (ProcessLookupError, ChildProcessError):
                 pass
-        time.sleep(0.002)  # a moment later the killed process is a zombie, and its children are adopted
+        time.sleep(0.002)  # Wait for the killed processes to exit, so that their children are adopted.
 
 
 def signal_group(pgid: int, number: int) -> bool:
-    """Signal a process group; False when it has no members."""
+    """Signal a process group. Return False if the group has no members."""
     try:
         os.killpg(pgid, number)
     except ProcessLookupError:
         return False
-    except PermissionError:  # macOS answers so for a group of zombies
+    except PermissionError:  # macOS raises this for a group that contains only zombies.
         return number != 0
     return True
 
 
 def end_group(pgid: int, job_dir: str) -> bool:
-    """SIGKILL the group and everything that left it; False when something remains after KILL_S."""
+    """Kill the process group and any job processes that left it. Return False if any remain after `KILL_S`."""
     deadline = boot_s() + KILL_S
     while True:
-        there = signal_group(pgid, signal.SIGKILL) if pgid else False
+        any_alive = signal_group(pgid, signal.SIGKILL) if pgid else False
         for pid in find_marked(job_dir):
-            there = True
+            any_alive = True
             try:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
                 pass
-        if not there:
+        if not any_alive:
             return True
         if boot_s() > deadline:
             return False
-        time.sleep(0.005)  # these are grandchildren: the kernel does not tell when they are gone
+        time.sleep(0.005)  # Poll, because the kernel does not report the exit of grandchildren.
 
 
 class Guard:
-    """A child of the shim that kills the job when the shim is killed or frozen. A pipe tells it of the shim's end."""
+    """A watchdog process that kills the job if the shim dies or freezes. It detects the shim's exit through a pipe."""
 
     def __init__(self, job_dir: str, margin_s: float) -> None:
         self._job_dir = job_dir
@@ -209,12 +209,12 @@ class Guard:
         self.start()
 
     def start(self) -> None:
-        """Start a guard, the first or one in place of a killed one."""
+        """Fork a guard process, either initially or to replace a guard that was killed."""
         self.pid = os.fork()
         if self.pid:
             return
         try:
-            os.setpgid(0, 0)  # who kills the shim's group does not kill the guard
+            os.setpgid(0, 0)  # Use a separate group, so that killing the shim's group does not kill the guard.
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             os.close(self._held)
@@ -223,32 +223,32 @@ class Guard:
             os._exit(0)
 
     def reap(self) -> None:
-        """Replace a guard that was killed."""
+        """Start a new guard if the current guard was killed."""
         if os.waitpid(self.pid, os.WNOHANG)[0]:
             self.start()
 
     def end(self) -> None:
-        """End the guard: the job is over and exit.json is written."""
+        """Kill the guard. Call this after the job has exited and exit.json has been written."""
         os.kill(self.pid, signal.SIGKILL)
         os.waitpid(self.pid, 0)
 
     def _watch(self) -> None:
         while True:
-            # The shim kills at the beginning of the margin; the guard waits for half of it.
-            left_s = read_lease(self._job_dir, 0.0) - self._margin_s / 2 - boot_s()
-            if left_s <= 0 and os.getppid() == self._shim:
+            # The shim kills the job at the start of the safety margin. The guard acts halfway through the margin.
+            remaining_s = read_lease(self._job_dir, 0.0) - self._margin_s / 2 - boot_s()
+            if remaining_s <= 0 and os.getppid() == self._shim:
                 os.kill(self._shim, signal.SIGKILL)
-            elif not select.select([self._lifeline], [], [], max(left_s, 0.0))[0]:
+            elif not select.select([self._lifeline], [], [], max(remaining_s, 0.0))[0]:
                 continue
             break
         if read_record(f"{self._job_dir}/exit.json") is None:
             for _ in range(2):
                 end_group(recorded_group(self._job_dir), self._job_dir)
-                time.sleep(EXEC_S)  # until a forked process has become a program that can be found
+                time.sleep(EXEC_S)  # Let a newly forked process call exec, so that the next pass can find it.
 
 
 def recorded_group(job_dir: str) -> int:
-    """The process group of the job's program; 0 when the recorded process is gone."""
+    """Return the job's process group ID, or 0 if the recorded process no longer exists."""
     record = read_record(f"{job_dir}/pids.json") or {}
     pid, ticks = record.get("pid"), record.get("ticks")
     if not isinstance(pid, int) or not isinstance(ticks, int):
@@ -257,7 +257,7 @@ def recorded_group(job_dir: str) -> int:
 
 
 def oom_kills() -> int:
-    """How often the kernel killed for memory: in this control group if that is counted, else on the machine."""
+    """Return the number of OOM kills in this cgroup if it is available, or on the whole machine otherwise."""
     paths = ["/proc/vmstat"]
     try:
         with open("/proc/self/cgroup", encoding="utf-8") as file:
@@ -278,37 +278,37 @@ def oom_kills() -> int:
     return 0
 
 
-def halve_log(path: str, most: int) -> None:
-    """Move the newer half of a log that is too long to `path.1` and truncate it.
+def halve_log(path: str, max_bytes: int) -> None:
+    """Rotate a log that exceeds the size limit: copy its newer half to `path.1`, then truncate the log.
 
-    The program has the file open for appending, so the file cannot be renamed. Output between the copy and the
-    truncation is lost.
+    The log cannot be renamed, because the job has it open for appending. Output that is written between the copy and
+    the truncation is lost.
     """
     try:
         size = os.stat(path).st_size
-        if size <= most:
+        if size <= max_bytes:
             return
         with open(path, "rb") as file:
-            file.seek(size - most // 2)
-            newer = file.read(most // 2)
+            file.seek(size - max_bytes // 2)
+            newer_half = file.read(max_bytes // 2)
         with open(path + ".1.partial", "wb") as file:
-            file.write(newer)
+            file.write(newer_half)
         os.replace(path + ".1.partial", path + ".1")
         os.truncate(path, 0)
     except OSError:
-        return  # the disk is full or the directory is gone: the job matters more than its log
+        return  # The disk is full or the directory was deleted. A failed rotation must not stop the job.
 
 
 def exec_program(order: dict[str, Any], argv: list[str]) -> None:
-    """Replace this process by a program, with the environment and limits of an order.
+    """Replace this process with `argv`, using the environment and limits from order.json.
 
-    Raises OSError, ValueError and TypeError when it cannot be started.
+    Raises OSError, ValueError and TypeError if the command cannot be started.
     """
-    import resource  # the shim itself does not need it
+    import resource  # Imported lazily, because the shim itself does not need it.
 
     if order["nice"]:
         os.nice(order["nice"])
-    # During an upgrade the node process may be older than this file.
+    # These fields are optional, because during an upgrade the node process may be older than this file.
     if order.get("cpus") and hasattr(os, "sched_setaffinity"):
         os.sched_setaffinity(0, order["cpus"])
     if order.get("open_files") is not None:
@@ -316,7 +316,7 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
             _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
             resource.setrlimit(resource.RLIMIT_NOFILE, (order["open_files"], hard))
         except (OSError, ValueError):
-            pass  # the hard limit is lower than it was: the program gets that
+            pass  # The hard limit has been lowered, so the job keeps the inherited limit.
     clear_oom_protection()
     os.chdir(order["cwd"])
     check_first_line(argv[0], order["env"])
@@ -325,9 +325,9 @@ def exec_program(order: dict[str, Any], argv: list[str]) -> None:
 
 
 def check_first_line(program: str, env: dict[str, str]) -> None:
-    """Raise FileNotFoundError for a script whose first line names no program.
+    """Raise FileNotFoundError if a script's shebang line does not specify an existing interpreter.
 
-    The kernel says "No such file or directory" there, as if the script were missing.
+    The kernel's error for this case is "No such file or directory", which wrongly suggests that the script is missing.
     """
     folders = [""] if "/" in program else [f"{folder}/" for folder in os.get_exec_path(env)]
     path = next((folder + program for folder in folders if os.access(folder + program, os.X_OK)), "")
@@ -335,20 +335,20 @@ def check_first_line(program: str, env: dict[str, str]) -> None:
         with open(path, "rb") as file:
             line = file.readline(256)
     except OSError:
-        return  # the kernel says what is wrong with it
+        return  # exec will report the error.
     fault = ""
     if line.startswith(b"\xef\xbb\xbf#!"):
         fault = "has a byte order mark before #!; save the file without it"
     elif line.startswith(b"#!") and line.endswith(b"\r\n"):
-        fault = "ends in a carriage return; save the file with the line ends of Unix"
+        fault = "ends in a carriage return; save the file with Unix line endings"
     elif line.startswith(b"#!") and (names := line[2:].split()) and not os.access(names[0], os.F_OK):
-        fault = f"names {os.fsdecode(names[0])}, which does not exist"
+        fault = f"specifies the interpreter {os.fsdecode(names[0])}, which does not exist"
     if fault:
         raise FileNotFoundError(errno.ENOENT, f"the first line of {path} {fault}")
 
 
 def clear_oom_protection(score: str = "/proc/self/oom_score_adj") -> None:
-    """Undo the protection from the OOM killer that the node process may have (Linux)."""
+    """Remove any OOM killer protection that was inherited from the node process. Linux only."""
     try:
         with open(score, encoding="utf-8") as file:
             if int(file.read(16)) >= 0:
@@ -356,13 +356,13 @@ def clear_oom_protection(score: str = "/proc/self/oom_score_adj") -> None:
         with open(score, "w", encoding="utf-8") as file:
             file.write("0")
     except (OSError, ValueError):
-        pass  # no Linux, or nothing that may be changed
+        pass  # This is not Linux, or the score cannot be changed.
 
 
 def start(order: dict[str, Any], job_dir: str) -> int:
-    """Start the program as the leader of its own group; returns its pid.
+    """Start the job's process as the leader of a new process group, and return its PID.
 
-    Raises OSError with the program's name when it could not be started.
+    Raises OSError, with the executable's name, if the process could not be started.
     """
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
     streams = [
@@ -370,7 +370,7 @@ def start(order: dict[str, Any], job_dir: str) -> int:
         os.open(order.get("stdout") or f"{job_dir}/stdout.log", append, 0o640),
         os.open(f"{job_dir}/stderr.log", append, 0o640),
     ]
-    reader, writer = os.pipe()  # closed by a successful exec, written to by a failed one
+    reader, writer = os.pipe()  # A successful exec closes this pipe. A failed exec writes its error to it.
     pid = os.fork()
     if pid == 0:
         try:
@@ -386,12 +386,12 @@ def start(order: dict[str, Any], job_dir: str) -> int:
             os._exit(127)
     os.close(writer)
     try:
-        os.setpgid(pid, pid)  # parent and child both do this, so that the group exists before anybody signals it
+        os.setpgid(pid, pid)  # Both parent and child call this, so that the group exists before it is signaled.
     except OSError:
         pass
     for stream in streams:
         os.close(stream)
-    error_text = os.read(reader, 4096).decode("utf-8", "replace")  # it may be cut within a character
+    error_text = os.read(reader, 4096).decode("utf-8", "replace")  # The text may be cut in the middle of a character.
     os.close(reader)
     if error_text:
         os.waitpid(pid, 0)
@@ -400,11 +400,11 @@ def start(order: dict[str, Any], job_dir: str) -> int:
 
 
 def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: Guard) -> tuple[int, str]:
-    """Wait for the end of the program, and end it when it is time; returns its wait status and the cause.
+    """Wait for the job's process to exit, stopping it on request or lease expiry. Return (wait status, cause).
 
-    The cause is `exited`, `stop` (asked, with grace), `kill` (asked, at once) or `lease`.
+    The cause is `exited`, `stop` (graceful stop requested), `kill` (immediate kill requested) or `lease`.
     """
-    grace_s, margin_s, most = order["grace_s"], order["margin_s"], order["max_log_bytes"]
+    grace_s, margin_s, max_log_bytes = order["grace_s"], order["margin_s"], order["max_log_bytes"]
     ends_at = read_lease(job_dir, boot_s())
     cause, kill_at = "exited", float("inf")
     while True:
@@ -420,37 +420,37 @@ def supervise(order: dict[str, Any], job_dir: str, pid: int, wake: int, guard: G
             kill_at = now + 0.05
         next_s = min(kill_at, ends_at - margin_s - (grace_s if cause == "exited" else 0.0))
         ready, _, _ = select.select([wake], [], [], min(max(next_s - now, 0.01), LONGEST_SLEEP_S))
-        came = os.read(wake, 512) if ready else b""
+        signals = os.read(wake, 512) if ready else b""
         status = exit_status(pid)
         if status is not None:
             return status, cause
-        if signal.SIGCHLD in came:
+        if signal.SIGCHLD in signals:
             guard.reap()
             for orphan in children():
                 if orphan not in (pid, guard.pid):
                     os.waitpid(orphan, os.WNOHANG)
-        if signal.SIGUSR1 in came:
+        if signal.SIGUSR1 in signals:
             cause, kill_at = "kill", boot_s()
-        elif signal.SIGTERM in came and cause == "exited":
+        elif signal.SIGTERM in signals and cause == "exited":
             cause, kill_at = "stop", boot_s() + grace_s
             signal_group(pid, signal.SIGTERM)
         for name in ("stdout.log", "stderr.log"):
-            halve_log(f"{job_dir}/{name}", most)
+            halve_log(f"{job_dir}/{name}", max_log_bytes)
 
 
 def exit_status(pid: int) -> int | None:
-    """The wait status of the program; None while it runs. The rest of its group is killed at its end."""
+    """Return the job process's wait status, or None if it is still running. On exit, kill the rest of its group."""
     if hasattr(os, "waitid"):
         if os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
             return None
-        # It is still a zombie, so no other group can have its number yet.
+        # The process is still a zombie, so its process group ID cannot have been reused.
         signal_group(pid, signal.SIGKILL)
     reaped, status = os.waitpid(pid, os.WNOHANG)
     return status if reaped else None
 
 
 def main(job_dir: str) -> int:
-    """Run the job of this directory; returns the exit code of the shim."""
+    """Run the job in `job_dir` and return the shim's exit code."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
@@ -458,10 +458,10 @@ def main(job_dir: str) -> int:
         signal.signal(number, lambda *_: None)
     for number in (signal.SIGHUP, signal.SIGINT):
         signal.signal(number, signal.SIG_IGN)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the mask is inherited from the thread that started the shim
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # Clear the signal mask inherited from the starting thread.
     order = read_record(f"{job_dir}/order.json")
     if order is None:
-        print(f"shim: {job_dir}/order.json cannot be read", file=sys.stderr)  # noqa: T201
+        print(f"shim: cannot read {job_dir}/order.json", file=sys.stderr)  # noqa: T201
         return 2
     started_at, kills = boot_s(), oom_kills()
     record: dict[str, Any] = {"code": 127, "signal": 0, "cause": "spawn", "error": "", "oom": False}
@@ -477,12 +477,12 @@ def main(job_dir: str) -> int:
         status, cause = supervise(order, job_dir, pid, reader, guard)
         code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
         record.update(code=max(code, 0), signal=max(-code, 0), cause=cause)
-        # A shell whose child was killed exits with 128 + the signal.
+        # A shell whose child was killed exits with 128 plus the signal number.
         killed = code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         record["oom"] = killed and cause == "exited" and oom_kills() > kills
         end_orphans(boot_s() + KILL_S, guard.pid)
         if not end_group(pid, job_dir):
-            record["error"] = "some of its processes did not disappear after SIGKILL"
+            record["error"] = "some of the job's processes were still running after SIGKILL"
     record.update(started_at_s=round(started_at, 3), ended_at_s=round(boot_s(), 3))
     write_atomically(f"{job_dir}/exit.json", json.dumps(record))
     guard.end()
@@ -490,7 +490,7 @@ def main(job_dir: str) -> int:
 
 
 def run_command(job_dir: str, argv: list[str]) -> int:
-    """Replace this process by a program in the environment of the job; returns only when that failed."""
+    """Replace this process with a command that runs in the job's environment. Return only if exec fails."""
     order = read_record(f"{job_dir}/order.json") or {}
     try:
         exec_program({"nice": 0, "cwd": job_dir, "env": {}, **order}, argv)

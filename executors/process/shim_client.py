@@ -1,4 +1,4 @@
-"""Starts shims and reads their exit records, with typed files; what hosts need as well is in `process.control`."""
+"""Typed interface for starting shims and reading their exit records. SSH hosts use `process.control` directly."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ from executors.process import control as process_control
 from executors.process import shim
 from executors.process.control import ProcessIdentity, alive, reap
 
-#: how often the end of a shim is checked where the kernel does not notify
+#: Interval for polling a shim's exit if pidfds are not available.
 POLL_S = 0.25
 
 
 class ShimOrder(Struct, frozen=True):
-    """order.json: the program of a job and its limits."""
+    """The contents of order.json: a job's command, environment and limits."""
 
     argv: tuple[str, ...]
     env: Mapping[str, str]
     cwd: str
     nice: int = 0
     grace_s: float = 60.0
-    #: the program has ended this long before the lease is over
+    #: Safety margin: the job is killed this long before its lease expires.
     margin_s: float = 5.0
     max_log_bytes: int = 16 * 1024 * 1024
-    #: a command that prints the result, run by the agent after the end
+    #: A command that prints the job's result. The agent runs it after the job exits.
     result: tuple[str, ...] = ()
-    #: cores that the program may use; empty: any
+    #: CPU cores that the job may use. If empty, it may use any core.
     cpus: tuple[int, ...] = ()
-    #: pipes to and from the program; empty: it reads nothing and prints into its log
+    #: Paths of the pipes for the job's stdin and stdout. If empty, the job has no input and writes to its log.
     stdin: str = ""
     stdout: str = ""
 
 
 class ExitRecord(Struct, frozen=True):
-    """exit.json: how the program of a job ended."""
+    """The contents of exit.json: the exit status of a job's process."""
 
     code: int
     signal: int
-    #: exited, stop, kill, lease or spawn
+    #: One of: exited, stop, kill, lease, spawn.
     cause: str
     error: str = ""
     oom: bool = False
@@ -60,12 +60,12 @@ def start(
     boot_id: str,
     secrets: Mapping[str, str] = MappingProxyType({}),
 ) -> ProcessIdentity:
-    """Write order and lease into an existing job directory and start a shim for it. Raises OSError."""
+    """Write order.json and the lease to an existing job directory, and start a shim for it. Raises OSError."""
     return process_control.start(job_dir, msgspec.to_builtins(order), lease_ends_at_s, boot_id, secrets)
 
 
 def exit_record(job_dir: Path) -> ExitRecord | None:
-    """The exit record of a job; None when its shim left none."""
+    """Return a job's exit record, or None if its shim did not write a valid record."""
     record = shim.read_record(str(job_dir / "exit.json"))
     try:
         return convert(record, ExitRecord) if record is not None else None
@@ -74,12 +74,12 @@ def exit_record(job_dir: Path) -> ExitRecord | None:
 
 
 def renew(job_dir: Path, ends_at_s: float) -> None:
-    """Set the end of a job's lease. Raises OSError."""
+    """Set the expiry time of a job's lease. Raises OSError."""
     shim.write_lease(str(job_dir), ends_at_s)
 
 
 async def wait_for_end(process: ProcessIdentity, boot_id: str) -> None:
-    """Return when a shim has ended, also one that an earlier node process started."""
+    """Wait until a shim exits, even if an earlier node process started it."""
     try:
         fd = process_control.open_process(process.pid)
     except ProcessLookupError:

@@ -1,4 +1,4 @@
-"""Where the SSH server of a host is: from its setting, or from what people paste, such as a whole `ssh` command."""
+"""Parses the address of an SSH host from a setting or from pasted text, such as a complete `ssh` command."""
 
 from __future__ import annotations
 
@@ -11,86 +11,93 @@ from getopt import GetoptError, getopt
 from executors.text import files as text_files
 from statemachine.settings import Host
 
-#: a name or address, or either with a port; an IPv6 address with a port stands in brackets
+#: A host name or IP address with an optional port. An IPv6 address needs brackets if it has a port.
 _FORM = re.compile(r"(?:\[(?P<v6>[^\[\]]+)\]|(?P<name>[^\s/@:\[\]]+))(?::(?P<port>\d{1,5}))?")
-#: what `port` is when the setting does not name it
+#: Default SSH port.
 PORT = 22
-#: the longest command that is read
+#: Maximum length of the text to parse.
 MAX_CHARS = 4096
-#: the options of `ssh`, as getopt takes them
+#: The options of `ssh`, in getopt format.
 _OPTIONS = "1246AaB:b:Cc:D:E:e:F:fGgI:i:J:KkL:l:MNm:nO:o:P:p:Q:qR:S:sTtVvW:w:XxYy"
-#: options that have a letter too, and what only the user's configuration can say
+#: Short equivalents of `-o` options. ProxyCommand maps to -F because both require an SSH configuration file.
 _NAMED = {"port": "-p", "user": "-l", "identityfile": "-i", "proxyjump": "-J", "proxycommand": "-F"}
 _ONCE = {"-l": "users", "-p": "ports"}
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """How to log in to a machine; what is empty was not said."""
+    """SSH login parameters. An empty field was not specified."""
 
     address: str
     port: int = PORT
     user: str = ""
     key_file: str = ""
-    #: hosts to go through, as `ssh -J` takes them
+    #: Jump hosts, in the format of `ssh -J`.
     jump: str = ""
 
 
 def read_login(text: str, port: int = PORT) -> Login:
-    """Read [USER@]ADDRESS[:PORT], or an `ssh` command; `port` was given beside it. Raises ValueError."""
+    """Parse [USER@]ADDRESS[:PORT] or an `ssh` command. `port` is the separately specified port. Raises ValueError."""
     if len(text) > MAX_CHARS:
-        raise ValueError(f"{text[:40]!r} goes on for {len(text)} characters; write USER@ADDRESS:PORT")
+        raise ValueError(f"SSH address {text[:40]!r} is too long ({len(text)} characters); expected USER@ADDRESS:PORT")
     try:
         words = shlex.split(text.translate(text_files.KEYS))
-        # The options of ssh may stand before the address and behind it.
+        # ssh accepts options both before and after the address.
         before, rest = getopt(words[1:] if words[:1] == ["ssh"] else words, _OPTIONS)
-        behind, command = getopt(rest[1:], _OPTIONS)
+        after, command = getopt(rest[1:], _OPTIONS)
     except (GetoptError, ValueError) as error:
-        raise ValueError(f"{text!r} is no command of ssh: {error}") from None
+        raise ValueError(f"invalid ssh command {text!r}: {error}") from None
     if not rest or command:
-        wrong = f"{command[0]!r} is too much in it" if command else "it names no machine"
-        raise ValueError(f"{text!r} does not say where to log in: {wrong}; write USER@ADDRESS:PORT")
-    user, _, place = rest[0].removeprefix("ssh://").rstrip("/").rpartition("@")
-    said: dict[str, str] = {}
-    for option, value in (("-l", user), ("-p", str(port) if port != PORT else ""), *map(_short, [*before, *behind])):
-        if value and said.setdefault(option, value) != value and option in _ONCE:
-            raise ValueError(f"{text!r}: {said[option]} and {value} are two {_ONCE[option]}; give one")
-    if "-F" in said:
-        raise ValueError(f"{text!r} needs a configuration of its own; put it into ~/.ssh/config, and its alias here")
-    number = said.get("-p", str(PORT))
-    if not number.isdecimal():
-        raise ValueError(f"{text!r}: {number!r} is no port")
-    return Login(*split_address(place, int(number)), said.get("-l", ""), said.get("-i", ""), said.get("-J", ""))
+        problem = f"unexpected argument {command[0]!r}" if command else "the host is missing"
+        raise ValueError(f"invalid SSH address {text!r}: {problem}; expected USER@ADDRESS:PORT")
+    user, _, host_and_port = rest[0].removeprefix("ssh://").rstrip("/").rpartition("@")
+    options: dict[str, str] = {}
+    for option, value in (("-l", user), ("-p", str(port) if port != PORT else ""), *map(_short, [*before, *after])):
+        if value and options.setdefault(option, value) != value and option in _ONCE:
+            raise ValueError(f"{text!r} specifies two {_ONCE[option]}, {options[option]} and {value}; specify only one")
+    if "-F" in options:
+        raise ValueError(
+            f"{text!r} requires an SSH configuration file; add the host to ~/.ssh/config and use its alias here"
+        )
+    port_text = options.get("-p", str(PORT))
+    if not port_text.isdecimal():
+        raise ValueError(f"invalid port {port_text!r} in {text!r}: expected a number")
+    return Login(
+        *split_address(host_and_port, int(port_text)),
+        options.get("-l", ""),
+        options.get("-i", ""),
+        options.get("-J", ""),
+    )
 
 
-def _short(given: tuple[str, str]) -> tuple[str, str]:
-    """An option and its value, `-o Port=22` as `-p 22`."""
-    if given[0] != "-o":
-        return given
-    name, _, value = given[1].replace("=", " ", 1).strip().partition(" ")
+def _short(option: tuple[str, str]) -> tuple[str, str]:
+    """Normalize an (option, value) pair to its short form, for example `-o Port=22` to `-p 22`."""
+    if option[0] != "-o":
+        return option
+    name, _, value = option[1].replace("=", " ", 1).strip().partition(" ")
     return _NAMED.get(name.lower(), "-o"), value.strip()
 
 
 def address_of(host: Host) -> tuple[str, int]:
-    """The address and the port to connect to. Raises ValueError with a sentence."""
+    """Return the address and port to connect to. Raises ValueError."""
     return split_address(host.address, host.port)
 
 
 def split_address(text: str, port: int = PORT) -> tuple[str, int]:
-    """An address that may have its port behind it, and the port that was given beside it. Raises ValueError."""
-    given = text.strip()
-    if _is_ipv6(given):
-        return given, port
-    found = _FORM.fullmatch(given)
-    if found is None or (found["v6"] and not _is_ipv6(found["v6"])):
-        wanted = "a name or an IP address, if need be with :PORT; the user goes into `user`"
-        raise ValueError(f"address {text!r} is none of a host: it takes {wanted}")
-    number = int(found["port"] or port)
+    """Split ADDRESS[:PORT] into address and port. `port` is the separately specified port. Raises ValueError."""
+    address = text.strip()
+    if _is_ipv6(address):
+        return address, port
+    match = _FORM.fullmatch(address)
+    if match is None or (match["v6"] and not _is_ipv6(match["v6"])):
+        expected = "a host name or IP address with an optional :PORT; set the user name in `user`"
+        raise ValueError(f"invalid address {text!r}: expected {expected}")
+    number = int(match["port"] or port)
     if not 0 < number < 65_536:
-        raise ValueError(f"address {text!r} has the port {number}; ports are 1 to 65535")
+        raise ValueError(f"invalid port {number} in address {text!r}: expected 1 to 65535")
     if port not in (PORT, number):
-        raise ValueError(f"address {text!r} and `port` name two ports, {number} and {port}; give one")
-    return found["v6"] or found["name"], number
+        raise ValueError(f"address {text!r} has port {number}, but `port` is {port}; specify only one port")
+    return match["v6"] or match["name"], number
 
 
 def _is_ipv6(text: str) -> bool:

@@ -1,4 +1,4 @@
-"""Selects the private keys that a login offers, and their order."""
+"""Selects and orders the private keys to offer for SSH authentication."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @contextlib.asynccontextmanager
 async def agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]]:
-    """Yield the keys of an SSH agent, which can sign until the context ends; none if it does not respond."""
+    """Yield the SSH agent's keys, which are usable until the context exits. An unresponsive agent has no keys."""
     import asyncssh
 
     async with contextlib.AsyncExitStack() as stack:
@@ -31,7 +31,7 @@ async def agent_keys(agent_path: str) -> AsyncIterator[list[asyncssh.SSHKeyPair]
 
 
 def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[ClientKey]:
-    """Return the key of a file. If the agent holds it, the file may be encrypted or contain only the public key.
+    """Load the key from a file. If the SSH agent has the key, the file may be encrypted or contain only the public key.
 
     Raises ValueError and OSError.
     """
@@ -40,13 +40,13 @@ def keys_of_file(path: Path, in_agent: Sequence[asyncssh.SSHKeyPair]) -> list[Cl
     for public_file in (path, f"{path}.pub") if in_agent else ():
         with contextlib.suppress(OSError, ValueError):
             public_data = asyncssh.read_public_key(public_file).public_data
-            if held := [key for key in in_agent if key.key_public_data == public_data]:
+            if matching_keys := [key for key in in_agent if key.key_public_data == public_data]:
                 with contextlib.suppress(OSError, ValueError):
-                    held[0].set_certificate(asyncssh.read_certificate(f"{path}-cert.pub"))
-                return [*held]
+                    matching_keys[0].set_certificate(asyncssh.read_certificate(f"{path}-cert.pub"))
+                return [*matching_keys]
     data = path.read_bytes()
     if data.startswith(b"PuTTY-User-Key-File"):
-        raise ValueError(f"{path} is a key of PuTTY; export it as an OpenSSH key (PuTTYgen, Conversions)")
+        raise ValueError(f"{path} is a PuTTY key; export it as an OpenSSH key (PuTTYgen, Conversions)")
     # asyncssh does not read a file with a byte order mark.
     return [text_files.decode(data).encode() if text_files.is_marked(data) else str(path)]
 

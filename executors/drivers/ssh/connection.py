@@ -1,10 +1,10 @@
-"""Connections to SSH hosts, and requests to the server program (`remote`) that runs there.
+"""Connections to SSH hosts, and requests to the server program (`remote`) that runs on them.
 
-The program is sent with every connection, so a host needs only an SSH server and Python 3.8.
+The server program is uploaded on every connection, so a host needs only an SSH server and Python 3.8.
 
-Every request may be repeated, so one that was interrupted is sent again over the next connection. Leases end at a time
-of the host's own boot-time clock. Each answer contains a reading of that clock, which is slightly old when it arrives,
-so a lease that is converted with it ends too early rather than too late.
+All requests are safe to retry, so an interrupted request is resent over the next connection. Lease expiry times use the
+host's boot-time clock. Responses include a reading of that clock, which is slightly stale on arrival, so a converted
+lease expires slightly early and never late.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-#: the connection ends when an answer takes longer
+#: The connection is closed if a response takes longer than this.
 ANSWER_S = 30.0
-#: the most that a login may print before the server program answers
+#: Maximum output that the login shell may print before the server program's handshake.
 MAX_GREETING_BYTES = 64 * 1024
 _ONE_LINE = "import sys;f=sys.stdin.buffer;exec(compile(f.read(int(f.readline())),'ringrift','exec'))"
 _BOOT = """
@@ -59,14 +59,14 @@ sys.path.insert(0, lib)
 from executors.drivers.ssh.remote import server
 server.main(root, f, sys.stdout.buffer)
 """
-#: time between polls of a host that has jobs
+#: Polling interval for a host that has running jobs.
 LOOK_S = 1.0
-#: a host counts as reachable if it answered within this time
+#: A host is considered reachable if it responded within this time.
 REACHED_S = 15.0
 
 
 class RemoteError(OSError):
-    """A request failed on the host; `kind` is the name of the exception there."""
+    """A request failed on the host. `kind` is the name of the remote exception."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(text)
@@ -74,7 +74,7 @@ class RemoteError(OSError):
 
 
 class SshConnection:
-    """One connection, which can carry many requests at a time. Belongs to the event loop that opened it."""
+    """An SSH connection that multiplexes concurrent requests. Use it only from the event loop that opened it."""
 
     def __init__(self, connection: asyncssh.SSHClientConnection, process: asyncssh.SSHClientProcess[bytes]) -> None:
         self._connection = connection
@@ -83,19 +83,19 @@ class SshConnection:
         self._waiting: dict[int, asyncio.Future[tuple[dict[str, Any], bytes]]] = {}
         self._writing = asyncio.Lock()
         self._stderr = b""
-        #: why the connection ended; empty while it is open
+        #: The reason that the connection was closed. Empty while it is open.
         self.broken = ""
         self._tasks = [asyncio.create_task(self._listen()), asyncio.create_task(self._read_stderr())]
 
     @classmethod
     async def open(cls, target: SshTarget) -> SshConnection:
-        """Raises HostUnreachable."""
+        """Log in and start the server program. Raises HostUnreachable."""
         connection = await log_in(target)
         try:
             async with asyncio.timeout(CONNECT_S):
                 command = f"exec {shlex.quote(target.python)} -X utf8 -I -S -c {shlex.quote(_ONE_LINE)}"
                 process = await connection.create_process(command, encoding=None)
-                with contextlib.suppress(BrokenPipeError):  # Python has ended already; stderr says why
+                with contextlib.suppress(BrokenPipeError):  # Python already exited; stderr has the reason.
                     process.stdin.write(_bootstrap(target.root))
                 await _await_hello(process)
         except BaseException as error:
@@ -106,44 +106,45 @@ class SshConnection:
         return cls(connection, process)
 
     async def call(self, op: str, body: bytes = b"", *, within_s: float = ANSWER_S, **fields: Any) -> Any:
-        """Send a request; returns the answer, with its data as `body`. Raises HostUnreachable and RemoteError."""
+        """Send a request and return the response, with its data in `body`. Raises HostUnreachable and RemoteError."""
         if self.broken:
             raise HostUnreachable(self.broken)
         self._number += 1
-        number = self._number
-        answer = self._waiting[number] = asyncio.get_running_loop().create_future()
+        request_id = self._number
+        response = self._waiting[request_id] = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout(within_s):
                 async with self._writing:
-                    self._process.stdin.write(frames.frame({"id": number, "op": op, **fields}, body))
+                    self._process.stdin.write(frames.frame({"id": request_id, "op": op, **fields}, body))
                     await self._process.stdin.drain()
-                header, data = await answer
+                header, data = await response
         except TimeoutError:
-            self.abort(f"it did not answer {op} within {within_s:g} s")
+            self.abort(f"the host did not respond to the {op} request within {within_s:g} s")
             raise HostUnreachable(self.broken) from None
         except connection_errors() as error:
             self.abort(sentence_of(error))
             raise HostUnreachable(self.broken) from error
         finally:
-            self._waiting.pop(number, None)
+            self._waiting.pop(request_id, None)
         if "error" in header:
             raise RemoteError(str(header["error"]), str(header.get("text", ""))[:4096])
         header["body"] = data
         return header
 
     def abort(self, reason: str) -> None:
-        """End the connection at once; all waiting requests fail."""
+        """Close the connection immediately and fail all pending requests."""
         if not self.broken:
             self.broken = reason or "the connection is closed"
         self._connection.abort()
-        for answer in self._waiting.values():
-            if not answer.done():
-                answer.set_exception(HostUnreachable(self.broken))
-                # Who has not sent all of the request fails without it, and asyncio reports errors that nobody has seen.
-                answer.exception()
+        for response in self._waiting.values():
+            if not response.done():
+                response.set_exception(HostUnreachable(self.broken))
+                # Mark the exception as retrieved. A caller that is still sending its request never awaits this future,
+                # and asyncio would log the exception as unhandled.
+                response.exception()
 
     async def close(self) -> None:
-        self.abort("it was closed")
+        self.abort("the connection was closed")
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -156,19 +157,19 @@ class SshConnection:
             while True:
                 header_bytes, body_bytes = lengths.unpack(await stream.readexactly(lengths.size))
                 if header_bytes > frames.MAX_HEADER_BYTES or body_bytes > frames.MAX_BODY_BYTES:
-                    self.abort("it sent a frame that is too large")
+                    self.abort("the host sent a frame that exceeds the size limit")
                     return
                 header = json.loads(await stream.readexactly(header_bytes))
                 body = await stream.readexactly(body_bytes)
-                answer = self._waiting.get(header.pop("id"))
-                if answer is not None and not answer.done():
-                    answer.set_result((header, body))
+                response = self._waiting.get(header.pop("id"))
+                if response is not None and not response.done():
+                    response.set_result((header, body))
         except connection_errors() as error:
-            last = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            self.abort(f"the connection was lost: {last or sentence_of(error)}"[:500])
+            last_stderr_line = self._stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+            self.abort(f"the connection was lost: {last_stderr_line or sentence_of(error)}"[:500])
 
     async def _read_stderr(self) -> None:
-        """Keep the end of stderr for the error message."""
+        """Buffer the last part of stderr for use in error messages."""
         with contextlib.suppress(*connection_errors()):
             while data := await self._process.stderr.read(4096):
                 self._stderr = (self._stderr + data)[-2048:]
@@ -177,13 +178,13 @@ class SshConnection:
 def _bootstrap(root: str) -> bytes:
     files = programs()
     digest = hashlib.sha256(json.dumps(files, sort_keys=True).encode()).hexdigest()[:32]
-    sent = json.dumps({"root": root, "digest": digest, "files": files}).encode()
+    payload = json.dumps({"root": root, "digest": digest, "files": files}).encode()
     boot = _BOOT.encode()
-    return b"%d\n%b%d\n%b" % (len(boot), boot, len(sent), sent)
+    return b"%d\n%b%d\n%b" % (len(boot), boot, len(payload), payload)
 
 
 def programs() -> Mapping[str, str]:
-    """The modules that are sent to a host: path to text."""
+    """Return the source code of the modules to upload to a host, keyed by path."""
     modules = [shim, process_control, tree_commit, cgroups, checkpoint_archive, checkpoint_snapshot, file_copies]
     files = {module.__name__.replace(".", "/") + ".py": Path(str(module.__file__)) for module in modules}
     folder = Path(str(remote.__file__)).parent
@@ -194,42 +195,42 @@ def programs() -> Mapping[str, str]:
 
 
 async def _await_hello(process: asyncssh.SSHClientProcess[bytes]) -> None:
-    """Skip what the login prints until the server program answers. Raises HostUnreachable."""
-    heard = b""
-    while not heard.endswith(frames.HELLO):
+    """Discard login output until the server program sends its handshake. Raises HostUnreachable."""
+    received = b""
+    while not received.endswith(frames.HELLO):
         line = await process.stdout.readline()
-        heard += line
+        received += line
         if not line:
-            words = (await process.stderr.read(2048)).decode("utf-8", "replace").strip()
+            stderr = (await process.stderr.read(2048)).decode("utf-8", "replace").strip()
             raise HostUnreachable(
-                f"its Python did not start the server program: {words.rpartition(chr(10))[2] or 'no output'}"
+                f"Python on the host failed to start the server program: {stderr.rpartition(chr(10))[2] or 'no output'}"
             )
-        if len(heard) > MAX_GREETING_BYTES:
-            raise HostUnreachable("its login prints too much before the server program answers")
+        if len(received) > MAX_GREETING_BYTES:
+            raise HostUnreachable("the host's login shell printed too much output before the server program started")
 
 
 @dataclass(frozen=True, slots=True)
 class SshLimits:
-    """What the hosts of one gateway share, and the limits of each host."""
+    """Resources shared by all SSH hosts of a gateway, and per-host limits."""
 
     clock: Clock
-    #: threads for local files
+    #: Thread pool for local file I/O.
     disk: Executor
-    #: limit the hosts that are connected to, and the files that are transferred, at a time
+    #: Limits on concurrent connection attempts and on concurrent file transfers.
     connecting: asyncio.Semaphore
     transfers: asyncio.Semaphore
     backoff: PeerBackoff
     limiter: RateLimiter
-    #: how many more jobs may start on all hosts together
+    #: Returns how many more jobs may start across all hosts.
     room: Callable[[], int]
-    #: inputs that a host keeps for later jobs
+    #: Maximum total size of the inputs that a host caches for later jobs.
     files_kept_bytes: int = 20 * host.GIB
     checkpoints_kept_s: float = 7 * 86_400.0
     look_s: float = LOOK_S
 
 
 async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshConnection, dict[str, Any]]:
-    """Try once to connect; returns the connection and the host's answer to `hello`.
+    """Make one connection attempt. Return the connection and the host's response to `hello`.
 
     Raises HostUnreachable.
     """
@@ -239,7 +240,7 @@ async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshC
             link = await SshConnection.open(target)
             hello = await link.call("hello")
             if not hello["boot_id"]:
-                raise HostUnreachable(f"{name} is {hello['platform']}; hosts without an agent run Linux")
+                raise HostUnreachable(f"{name} runs {hello['platform']}, but SSH hosts must run Linux")
         except (HostUnreachable, RemoteError) as error:
             if link is not None:
                 await link.close()
@@ -253,24 +254,24 @@ async def connect(name: str, target: SshTarget, limits: SshLimits) -> tuple[SshC
 
 
 class HostRebooted(Exception):  # noqa: N818
-    """The host was rebooted, so all its jobs have ended."""
+    """The host was rebooted, so none of its jobs are still running."""
 
 
 class ReconnectingConnection:
-    """The connection to one host during one of its boots, made again when it is lost.
+    """A connection to one host that reconnects after failures, until the host reboots.
 
-    `SshDriver.run` maintains it: it calls `up`, and `lost` after a failure. All others use `call`. Belongs to one event
-    loop.
+    `SshDriver.run` maintains the connection by calling `up`, and `lost` after a failure. All other code uses `call`.
+    Use the connection from only one event loop.
     """
 
     def __init__(
         self, name: str, target: SshTarget, limits: SshLimits, link: SshConnection, hello: Mapping[str, Any]
     ) -> None:
-        """`hello` is the host's answer to `hello` over `link`."""
+        """Wrap the open connection `link`. `hello` is the host's response to the `hello` request."""
         self.name = name
         self.boot_id = str(hello["boot_id"])
         self.hello = hello
-        #: set when the agent has joined; each new connection claims the host with it
+        #: Set after the agent has joined the cluster. Each new connection claims the host with this incarnation.
         self.incarnation: int | None = None
         self._target = target
         self._limits = limits
@@ -278,13 +279,13 @@ class ReconnectingConnection:
         self._ready = asyncio.Event()
         self._ready.set()
         self._over = False
-        #: wakes the maintaining task
+        #: Wakes the task that maintains the connection.
         self.wake = asyncio.Event()
         self.update(hello)
 
     @classmethod
     async def open(cls, name: str, target: SshTarget, limits: SshLimits) -> ReconnectingConnection:
-        """Connect, and retry until the host answers."""
+        """Connect, retrying until the host responds."""
         while True:
             try:
                 link, hello = await connect(name, target, limits)
@@ -294,7 +295,7 @@ class ReconnectingConnection:
             return cls(name, target, limits, link, hello)
 
     async def up(self) -> SshConnection:
-        """Connect if there is no connection. Raises HostUnreachable, HostRebooted and RemoteError."""
+        """Return the connection, reconnecting if necessary. Raises HostUnreachable, HostRebooted and RemoteError."""
         if self._link is not None:
             return self._link
         link, hello = await connect(self.name, self._target, self._limits)
@@ -310,7 +311,7 @@ class ReconnectingConnection:
         return link
 
     async def lost(self, error: HostUnreachable) -> None:
-        """Close a failed connection, and wait until the next try is due."""
+        """Close a failed connection and wait until the next attempt is due."""
         link, self._link = self._link, None
         self._ready.clear()
         if link is not None:
@@ -320,36 +321,36 @@ class ReconnectingConnection:
         await asyncio.sleep(self._limits.backoff.wait_s(self.name))
 
     def end(self) -> None:
-        """Make all present and later calls fail that would wait for another connection."""
+        """Stop reconnecting, so that current and future calls fail instead of waiting for a connection."""
         self._over = True
         self._ready.set()
 
     async def close(self) -> None:
-        """End the connection."""
+        """Close the current connection."""
         if self._link is not None:
             await self._link.close()
 
-    def update(self, answer: Mapping[str, Any]) -> None:
-        """Take the state of the host from an answer. Raises HostRebooted."""
-        if answer["boot_id"] != self.boot_id:
+    def update(self, response: Mapping[str, Any]) -> None:
+        """Update the clock offset and disk usage from a response. Raises HostRebooted."""
+        if response["boot_id"] != self.boot_id:
             raise HostRebooted(f"{self.name} was rebooted")
         now = self._limits.clock.boot_s()
         self._answered_s = now
-        #: the host's clock minus this machine's, or less
-        self._ahead_s = float(answer["boot_s"]) - now
-        self.disk = host.Disk(*answer["disk"])
+        #: A lower bound on the host's clock minus the local clock.
+        self._ahead_s = float(response["boot_s"]) - now
+        self.disk = host.Disk(*response["disk"])
 
     def reached(self) -> bool:
         return self._link is not None and self._limits.clock.boot_s() - self._answered_s < REACHED_S
 
     def host_time(self, at_s: float) -> float:
-        """Convert a time of this machine's clock to the host's, or to a little earlier."""
+        """Convert a local boot time to the host's clock. The result may be slightly early, but is never late."""
         return at_s + self._ahead_s
 
     async def call(self, op: str, body: bytes = b"", **fields: Any) -> Any:
-        """Send a request, again over the next connection when this one is lost.
+        """Send a request, and resend it over the next connection if the current connection is lost.
 
-        Raises RemoteError, and HostUnreachable when there will be no other connection.
+        Raises RemoteError, and HostUnreachable if reconnecting has stopped.
         """
         while True:
             link = await self.connected()
@@ -359,7 +360,7 @@ class ReconnectingConnection:
                 self.cut(link)
 
     async def connected(self) -> SshConnection:
-        """Wait for a connection. Raises HostUnreachable after `end`."""
+        """Wait for a connection and return it. Raises HostUnreachable after `end` has been called."""
         while True:
             await self._ready.wait()
             if self._over:
@@ -369,7 +370,7 @@ class ReconnectingConnection:
             self._ready.clear()
 
     def cut(self, link: SshConnection) -> None:
-        """Report that a request over `link` failed, so that the maintaining task connects again."""
+        """Report that a request over `link` failed, so that the polling task reconnects."""
         if self._link is link and not self._over:
             self._ready.clear()
             self.wake.set()

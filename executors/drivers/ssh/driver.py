@@ -1,9 +1,9 @@
-"""`SshDriver`: runs jobs on a host that has only an SSH server.
+"""The driver that runs jobs on an agentless SSH host.
 
-The jobs have the same shims as on a node, and their directories are mirrored here. All state of a job is on the host:
-its shim runs in a session of its own, and its lease is a file. So the connection, this driver and its node may all end,
-and the job continues until its lease ends. The driver polls the host: each poll renews leases, passes on signals, and
-fetches what was added to logs and progress.
+Jobs use the same shim as on a node, and their directories are mirrored locally. All job state is on the host: the shim
+runs in its own session, and the lease is a file. A job therefore keeps running until its lease expires, even if the
+connection, this driver or the gateway node fails. The driver polls the host to renew leases, forward signals, and fetch
+new log and progress output.
 """
 
 from __future__ import annotations
@@ -41,64 +41,67 @@ from statemachine.types import Gpu, is_name
 
 log = logging.getLogger(__name__)
 
-#: time between polls while no job runs there
+#: Polling interval for a host that has no running jobs.
 IDLE_POLL_S = 5.0
 GPUS_S = 30.0
-#: timeout of requests that may take minutes
+#: Timeout for requests that may take minutes.
 PACK_S = 600.0
 TIDY_S = 3600.0
-#: nvidia-smi prints this as the memory of a device that shares that of the machine
+#: Memory values that nvidia-smi prints for a GPU that shares system memory.
 SHARED = ("[N/A]", "[Not Supported]")
-#: and this for a value that the user may not see
+#: Value that nvidia-smi prints if the user lacks permission to read it.
 UNTOLD = "[Insufficient Permissions]"
-#: and this on a machine that has a driver and no device
+#: Output of nvidia-smi on a machine that has the driver but no GPU.
 NONE_FOUND = "No devices were found"
 
 
 @dataclass(slots=True)
 class RunningJob:
-    """A job whose shim was alive at the last poll."""
+    """A job whose shim was running at the last poll."""
 
     folder: Path
     process: ProcessIdentity
-    #: on this machine's clock; 0: not renewed since the start
+    #: Lease expiry on the local clock, or 0 if the lease has not been renewed yet.
     lease_ends_at_s: float = 0.0
-    #: stop or kill, until a poll has passed it on
+    #: Pending signal ("stop" or "kill"). Cleared after a poll has forwarded it.
     signal: str = ""
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 def scan_of(text: str, machine_bytes: int, known: Iterable[Gpu] = ()) -> Scan:
-    """Parse the output of nvidia-smi, one device a line; other lines are ignored.
+    """Parse the output of nvidia-smi, which has one GPU per line. Other lines are ignored.
 
-    `machine_bytes` is the memory of the host, which some devices share. Of `known` devices those that are not shown are
-    lost.
+    `machine_bytes` is the host's system memory, which some GPUs share. GPUs in `known` that are missing from the output
+    are reported as lost.
     """
     gpus, readings, driver = [], {}, ""
     for line in text.splitlines():
         uuid, *rest = [field.strip() for field in line.split(",")]
         if len(rest) != 6 or not uuid or not is_name(uuid):
             continue
-        name, total, used, busy, heat, driver = rest
-        own_bytes = _number(total) << 20
-        fault = "" if own_bytes or total in (*SHARED, UNTOLD) else f"lost: {total.strip('[]') or 'no memory'}"
-        total_bytes = own_bytes or (machine_bytes if total in SHARED else UNKNOWN_MEMORY_BYTES)
+        name, total, used, busy, temperature, driver = rest
+        dedicated_bytes = _number(total) << 20
+        fault = "" if dedicated_bytes or total in (*SHARED, UNTOLD) else f"lost: {total.strip('[]') or 'no memory'}"
+        total_bytes = dedicated_bytes or (machine_bytes if total in SHARED else UNKNOWN_MEMORY_BYTES)
         gpus.append(Gpu(uuid=uuid, name=name[:256], memory_bytes=total_bytes, fault=fault[:256]))
         if not fault:
             utilization = int(busy) if busy.isdecimal() else None  # [N/A] must not count as idle
-            readings[uuid] = GpuReading(_number(used) << 20, total_bytes, utilization, _number(heat))
-    shown = {gpu.uuid for gpu in gpus}
-    first = next(iter(text.strip().splitlines()), "")
-    why = first if first and not shown else "nvidia-smi does not show it any more"
+            readings[uuid] = GpuReading(_number(used) << 20, total_bytes, utilization, _number(temperature))
+    listed_uuids = {gpu.uuid for gpu in gpus}
+    first_line = next(iter(text.strip().splitlines()), "")
+    reason = first_line if first_line and not listed_uuids else "nvidia-smi no longer lists this GPU"
     gpus += [
-        Gpu(uuid=gpu.uuid, name=gpu.name, memory_bytes=gpu.memory_bytes, fault=f"lost: {why}"[:256])
+        Gpu(uuid=gpu.uuid, name=gpu.name, memory_bytes=gpu.memory_bytes, fault=f"lost: {reason}"[:256])
         for gpu in known
-        if gpu.uuid not in shown
+        if gpu.uuid not in listed_uuids
     ]
-    if not gpus and first not in ("", NONE_FOUND):
-        gpus += unseen_gpu(f"driver: {first}")
+    if not gpus and first_line not in ("", NONE_FOUND):
+        gpus += unseen_gpu(f"driver: {first_line}")
     return Scan(
-        tuple(gpus), readings, "" if shown else f"nvidia-smi shows no device{first and f': {first}'}", driver[:256]
+        tuple(gpus),
+        readings,
+        "" if listed_uuids else f"nvidia-smi shows no device{first_line and f': {first_line}'}",
+        driver[:256],
     )
 
 
@@ -107,7 +110,7 @@ def _number(text: str) -> int:
 
 
 class SshDriver:
-    """The driver of one host during one of its boots. `run` polls it. Belongs to one event loop."""
+    """The driver for one SSH host, valid until the host reboots. `run` polls the host. Use from one event loop only."""
 
     def __init__(self, connection: ReconnectingConnection, data_dir: Path, limits: SshLimits) -> None:
         self.name = connection.name
@@ -119,37 +122,37 @@ class SshDriver:
         self._root = Path(str(connection.hello["root"]))
         self._loop = asyncio.get_running_loop()
         self._gpus = str(connection.hello["gpus"])
-        #: devices that nvidia-smi has listed
+        #: GPUs that nvidia-smi has listed so far.
         self._shown: dict[str, Gpu] = {}
         self._gpus_s = self._tidied_s = limits.clock.boot_s()
         self._files = FileTransfer(connection.call, limits.disk, limits.transfers, limits.limiter, connection.name)
-        #: the running jobs by the names of their directories
+        #: Running jobs, keyed by directory name.
         self._jobs: dict[str, RunningJob] = {}
         self._tasks: set[asyncio.Task[object]] = set()
         self._superseded: RemoteError | None = None
 
     @classmethod
     async def open(cls, name: str, target: SshTarget, data_dir: Path, limits: SshLimits) -> SshDriver:
-        """Connect, and retry until the host answers."""
+        """Connect, retrying until the host responds."""
         return cls(await ReconnectingConnection.open(name, target, limits), data_dir, limits)
 
     # --- polling ------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Poll the host until cancelled. Raises HostRebooted, and RemoteError when another agent took the host."""
+        """Poll the host until cancelled. Raises HostRebooted, and RemoteError if another agent claimed the host."""
         try:
             while True:
                 if self._superseded is not None:
                     raise self._superseded
                 try:
                     link = await self._connection.up()
-                    more = await self._poll(link)
+                    has_more = await self._poll(link)
                     self._limits.backoff.answered(self.name)
                     await self._periodic(link)
                 except HostUnreachable as error:
                     await self._connection.lost(error)
                     continue
-                pause_s = 0.0 if more else self._limits.look_s if self._jobs else IDLE_POLL_S
+                pause_s = 0.0 if has_more else self._limits.look_s if self._jobs else IDLE_POLL_S
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause_s):
                         await self._connection.wake.wait()
@@ -162,38 +165,38 @@ class SshDriver:
             await self._connection.close()
 
     async def close_connection(self) -> None:
-        """For a driver whose `run` was never called."""
+        """Close the connection. Use this only if `run` was never called."""
         await self._connection.close()
 
     async def _poll(self, link: SshConnection) -> bool:
-        """Pass on leases and signals and fetch new output; returns whether there is more.
+        """Forward leases and signals, and fetch new output. Return whether more output is waiting.
 
         Raises HostUnreachable and HostRebooted.
         """
-        asked = {}
+        requests = {}
         for name, job in list(self._jobs.items()):
-            asked[name] = {
+            requests[name] = {
                 "pid": job.process.pid,
                 "ticks": job.process.ticks,
                 "lease": self._connection.host_time(job.lease_ends_at_s) if job.lease_ends_at_s else 0.0,
                 "signal": job.signal,
                 "files": await self._files.local_sizes(job.folder),
             }
-        answer = await link.call("poll", jobs=asked)
-        self._connection.update(answer)
-        body, more = answer["body"], False
-        for name, seen in answer["jobs"].items():
-            found, size = self._jobs.get(name), sum(count for _, count, _ in seen["files"].values())
+        response = await link.call("poll", jobs=requests)
+        self._connection.update(response)
+        body, has_more = response["body"], False
+        for name, job_status in response["jobs"].items():
+            running_job, size = self._jobs.get(name), sum(count for _, count, _ in job_status["files"].values())
             part, body = body[:size], body[size:]
-            if found is None:
+            if running_job is None:
                 continue
-            more |= await self._files.mirror(found.folder, part, seen["files"])
-            if found.signal == asked[name]["signal"]:
-                found.signal = ""
-            if not seen["alive"]:
-                self._jobs.pop(name, None)  # `clear` may have removed it while its output was written
-                found.ended.set()
-        return more
+            has_more |= await self._files.mirror(running_job.folder, part, job_status["files"])
+            if running_job.signal == requests[name]["signal"]:
+                running_job.signal = ""
+            if not job_status["alive"]:
+                self._jobs.pop(name, None)  # `clear` may have removed the job during the await above.
+                running_job.ended.set()
+        return has_more
 
     async def _periodic(self, link: SshConnection) -> None:
         now = self._limits.clock.boot_s()
@@ -203,7 +206,7 @@ class SshDriver:
         if now - self._tidied_s >= TIDY_S:
             self._tidied_s = now
             files, checkpoints_s = self._limits.files_kept_bytes, self._limits.checkpoints_kept_s
-            # Polls do not wait for it.
+            # Run the cleanup in the background so that it does not delay polling.
             self._background(link.call("tidy", within_s=PACK_S, files_bytes=files, checkpoints_s=checkpoints_s))
 
     # --- the machine -----------------------------------------------------------
@@ -229,16 +232,16 @@ class SshDriver:
         return self._connection.disk, host.Disk(here.free, here.total)
 
     def load(self) -> None:
-        """Unknown: a request tells what does not change and how full the disk is."""
+        """Return None, because the host reports only its static properties and its disk usage."""
 
     def scan(self) -> Scan:
-        """The GPUs of the host at the last request. The agent uses this in place of a scan of this machine."""
+        """Return the host's GPUs as of the last query. The agent uses this instead of scanning local GPUs."""
         scan = scan_of(self._gpus, int(self._hello["ram_bytes"]), self._shown.values())
         self._shown |= {gpu.uuid: gpu for gpu in scan.gpus if not gpu.fault}
         return scan
 
     def close(self) -> None:
-        """Nothing to release."""
+        """Do nothing, because there are no resources to release."""
 
     async def claim(self, incarnation: int, held: Collection[Path]) -> None:
         self._connection.incarnation = incarnation
@@ -255,12 +258,12 @@ class SshDriver:
     async def populate(
         self, folder: JobDir, files: Mapping[str, Path], template: Template, checkpoint: Path | None
     ) -> None:
-        sent = [*files.values(), *([checkpoint] if checkpoint else [])]
-        for path in {path.name: path for path in sent}.values():
+        uploads = [*files.values(), *([checkpoint] if checkpoint else [])]
+        for path in {path.name: path for path in uploads}.values():
             await self._files.send(path)
         program = self.program_context(folder)
         try:
-            made = await self._connection.call(
+            response = await self._connection.call(
                 "populate",
                 within_s=PACK_S,
                 name=folder.path.name,
@@ -273,10 +276,10 @@ class SshDriver:
                 links={name: path.name for name, path in templates.input_files(template, files).items()},
             )
         except RemoteError as error:
-            # The same item would fail again.
-            lasting = {kind.__name__: kind for kind in (NotInstalled, ValueError)}.get(error.kind)
-            raise lasting(str(error)) if lasting else error from error
-        folder.commit = str(made["commit"])
+            # These errors are permanent: retrying the work item would fail in the same way.
+            permanent_error = {kind.__name__: kind for kind in (NotInstalled, ValueError)}.get(error.kind)
+            raise permanent_error(str(error)) if permanent_error else error from error
+        folder.commit = str(response["commit"])
 
     async def start(
         self, folder: Path, order: ShimOrder, lease_ends_at_s: float, secrets: Mapping[str, str]
@@ -287,10 +290,10 @@ class SshDriver:
                 async with asyncio.timeout(lease_ends_at_s - self._limits.clock.boot_s()):
                     link = await self._connection.connected()
             except TimeoutError:
-                raise HostUnreachable(f"{self.name} did not answer before the lease was over") from None
+                raise HostUnreachable(f"{self.name} did not respond before the lease expired") from None
             try:
                 lease = self._connection.host_time(lease_ends_at_s)
-                made = await link.call("start", name=folder.name, order=fields, lease=lease, secrets=dict(secrets))
+                response = await link.call("start", name=folder.name, order=fields, lease=lease, secrets=dict(secrets))
             except HostUnreachable:
                 self._connection.cut(link)
                 continue
@@ -301,18 +304,19 @@ class SshDriver:
                     raise
                 self._superseded = error
                 self._connection.wake.set()
-                await self._loop.create_future()  # `run` ends, and with it this agent; the next one starts the job
-            return self._add_job(folder, made)
+                # Wait to be cancelled. `run` will fail and stop this agent, and the next agent starts the job.
+                await self._loop.create_future()
+            return self._add_job(folder, response)
 
     # --- while the program runs ----------------------------------------------------------------------------
 
     async def find(self, folder: Path, known: ProcessIdentity) -> ProcessIdentity | None:
-        seen = await self._connection.call("find", name=folder.name, pid=known.pid, ticks=known.ticks)
-        return self._add_job(folder, seen) if seen["pid"] else None
+        response = await self._connection.call("find", name=folder.name, pid=known.pid, ticks=known.ticks)
+        return self._add_job(folder, response) if response["pid"] else None
 
-    def _add_job(self, folder: Path, seen: Mapping[str, Any]) -> ProcessIdentity:
-        """Poll a job from now on, whose live shim the host has reported."""
-        process = ProcessIdentity(self.boot_id, int(seen["pid"]), int(seen["ticks"]))
+    def _add_job(self, folder: Path, response: Mapping[str, Any]) -> ProcessIdentity:
+        """Start polling a job whose shim the host has reported as running."""
+        process = ProcessIdentity(self.boot_id, int(response["pid"]), int(response["ticks"]))
         self._connection.wake.set()
         return self._jobs.setdefault(folder.name, RunningJob(folder, process)).process
 
@@ -348,12 +352,12 @@ class SshDriver:
         await self._connection.call("end", name=folder.name, pid=process.pid, ticks=process.ticks, obey=obey)
 
     async def end_leftovers(self, folder: Path) -> bool:
-        answer = await self._connection.call("end_leftovers", name=folder.name)
+        response = await self._connection.call("end_leftovers", name=folder.name)
         await self._final_output(folder)
-        return bool(answer["ended"])
+        return bool(response["ended"])
 
     def _background(self, call: Coroutine[Any, Any, object]) -> None:
-        """Run a request that nobody waits for, as soon as the host is reachable."""
+        """Run a request in the background as soon as the host is reachable."""
         task = asyncio.create_task(call)
         self._tasks.add(task)
         task.add_done_callback(self._task_done)
@@ -367,10 +371,10 @@ class SshDriver:
 
     async def collect(self, folder: Path, template: Template) -> None:
         name = folder.name
-        ended = await self._final_output(folder)
-        if ended is None or ended.get("error"):
+        exit_record = await self._final_output(folder)
+        if exit_record is None or exit_record.get("error"):
             await self._connection.call("end_leftovers", name=name)
-        if ended is None:
+        if exit_record is None:
             return
         result = await self._files.read(name, "result.json", MAX_RESULT_BYTES + 1)
         if result is not None:
@@ -384,13 +388,13 @@ class SshDriver:
                 await self._files.fetch(folder, checked_output(path), int(size))
 
     async def _final_output(self, folder: Path) -> dict[str, Any] | None:
-        """Fetch the rest of the logs, then the exit record; None when the shim wrote none."""
-        more = True
-        while more:
+        """Fetch the remaining logs and return the exit record, or None if the shim wrote none."""
+        has_more = True
+        while has_more:
             files = await self._files.local_sizes(folder)
-            one = {"pid": 0, "ticks": 0, "lease": 0.0, "signal": "", "files": files}
-            answer = await self._connection.call("poll", jobs={folder.name: one})
-            more = await self._files.mirror(folder, answer["body"], answer["jobs"][folder.name]["files"])
+            request = {"pid": 0, "ticks": 0, "lease": 0.0, "signal": "", "files": files}
+            response = await self._connection.call("poll", jobs={folder.name: request})
+            has_more = await self._files.mirror(folder, response["body"], response["jobs"][folder.name]["files"])
         record = await self._files.read(folder.name, "exit.json", MAX_BODY_BYTES)
         if record is not None:
             await on_thread(
@@ -400,10 +404,12 @@ class SshDriver:
 
     async def snapshot_checkpoint(self, folder: JobDir, previous: str) -> CheckpointSnapshot:
         name = folder.path.name
-        answer = await self._connection.call(
+        response = await self._connection.call(
             "snapshot", within_s=PACK_S, name=name, work=folder.work, previous=previous
         )
-        snapshot = CheckpointSnapshot(str(answer["fingerprint"]), int(answer["size_bytes"]), str(answer["problem"]))
+        snapshot = CheckpointSnapshot(
+            str(response["fingerprint"]), int(response["size_bytes"]), str(response["problem"])
+        )
         if snapshot.size_bytes:
             await self._files.fetch(folder.path, SNAPSHOT, snapshot.size_bytes)
         return snapshot
@@ -424,19 +430,21 @@ class SshDriver:
     async def _ask(self, folder: Path, template: Template) -> bytes:
         limit_s = collect.RESULT_S
         try:
-            asked: dict[str, Any] = {"name": folder.name, "argv": list(template.result), "limit_s": limit_s}
-            return bytes((await self._connection.call("ask", within_s=limit_s + PACK_S, **asked))["body"])
+            request: dict[str, Any] = {"name": folder.name, "argv": list(template.result), "limit_s": limit_s}
+            return bytes((await self._connection.call("ask", within_s=limit_s + PACK_S, **request))["body"])
         finally:
-            words = await self._files.read(folder.name, "result-command.log", MAX_BODY_BYTES)
-            await on_thread(self._limits.disk, (folder / "result-command.log").write_bytes, words or b"")
+            stderr = await self._files.read(folder.name, "result-command.log", MAX_BODY_BYTES)
+            await on_thread(self._limits.disk, (folder / "result-command.log").write_bytes, stderr or b"")
 
     async def clear(self, folder: JobDir, *, checkpoint: str = "") -> None:
         await on_thread(self._limits.disk, folder.clear, checkpoint=checkpoint)
         self._jobs.pop(folder.path.name, None)
-        kept = file_name(checkpoint) if checkpoint else ""
-        self._background(self._connection.call("drop", within_s=PACK_S, name=folder.path.name, checkpoint=kept))
+        checkpoint_name = file_name(checkpoint) if checkpoint else ""
+        self._background(
+            self._connection.call("drop", within_s=PACK_S, name=folder.path.name, checkpoint=checkpoint_name)
+        )
 
 
 def _texts(folder: Path) -> dict[str, str]:
-    """The files that describe the item to the program, by name."""
+    """Return the contents of the files that describe the work item to the job, keyed by file name."""
     return {path.name: path.read_text(encoding="utf-8") for path in folder.iterdir() if path.is_file()}

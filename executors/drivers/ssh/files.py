@@ -1,7 +1,7 @@
-"""File transfer with an SSH host: inputs to the host, logs and outputs back.
+"""Uploads inputs to an SSH host, and downloads logs and outputs from it.
 
-Several pieces are transferred at a time. An interrupted transfer continues before the pieces that were in progress, and
-both ends compare the digest of the whole file at the end.
+Several chunks are in flight at a time. An interrupted transfer resumes before the chunks that were in flight, and the
+digest of the complete file is verified at the end.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 CHUNK_BYTES = 256 * 1024
-#: pieces of a file that are sent or requested at a time
+#: Maximum number of chunks of one file that are in flight.
 WINDOW = 8
-#: bytes a second at which a host must at least be able to hash a file
+#: Minimum hashing speed that is expected of a host, in bytes per second.
 SLOWEST_HASH = 20_000_000
-#: time that a request may wait on the host for other long requests
+#: Time that a request may spend queued on the host behind other slow requests.
 QUEUE_S = 600.0
-#: how often a file is transferred when its digest is wrong
+#: Maximum number of transfer attempts if the digest does not match.
 TRIES = 3
-#: files of a job that are fetched while it runs
+#: Files that are mirrored locally while the job runs.
 MIRRORED = ("stdout.log", "stderr.log", "shim.log", "progress.jsonl")
-#: directories from which files are fetched
+#: Job subdirectories from which outputs may be fetched.
 PARTS = ("out", "tree", "home")
 
 
 class Calls(Protocol):
-    """Calls the remote server, again after a lost connection. Raises RemoteError and HostUnreachable."""
+    """Sends a request to the host, retrying after a lost connection. Raises RemoteError and HostUnreachable."""
 
     async def __call__(self, op: str, body: bytes = b"", **fields: Any) -> Any: ...
 
 
 class FileTransfer:
-    """Transfers files of one host. `transfers` and `limiter` are shared by all hosts."""
+    """Transfers files to and from one host. `transfers` and `limiter` are shared by all hosts."""
 
     def __init__(
         self, calls: Calls, disk: Executor, transfers: asyncio.Semaphore, limiter: RateLimiter, host: str
@@ -65,24 +65,26 @@ class FileTransfer:
         self._sending: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def send(self, path: Path) -> None:
-        """Send a file of the store to the host, unless it is there. Raises OSError."""
+        """Upload an artifact to the host, unless the host already has it. Raises OSError."""
         digest = path.name
         async with self._sending.setdefault(digest, asyncio.Lock()), self._transfers:
-            for left in reversed(range(TRIES)):
-                have = await self._call("have", digest=digest)
-                if have["whole"]:
+            for retries_left in reversed(range(TRIES)):
+                remote_status = await self._call("have", digest=digest)
+                if remote_status["whole"]:
                     return
                 size = (await on_thread(self._disk, path.stat)).st_size
-                done = contiguous_bytes(have["partial"]) if left == TRIES - 1 else 0
-                async with aclosing(_ahead(self._put(path, at) for at in range(done, size, CHUNK_BYTES))) as sent:
-                    async for _ in sent:
+                resume_offset = contiguous_bytes(remote_status["partial"]) if retries_left == TRIES - 1 else 0
+                async with aclosing(
+                    _ahead(self._put(path, at) for at in range(resume_offset, size, CHUNK_BYTES))
+                ) as uploads:
+                    async for _ in uploads:
                         pass
                 if not size:
                     await self._call("put", digest=digest, offset=0)
                 try:
                     await self._call("verify", digest=digest, size=size, within_s=_hash_timeout_s(size))
                 except RemoteError:
-                    if not left:
+                    if not retries_left:
                         raise
                 else:
                     return
@@ -93,40 +95,40 @@ class FileTransfer:
         await self._call("put", data, digest=path.name, offset=offset)
 
     async def fetch(self, folder: Path, path: str, size: int) -> None:
-        """Fetch one output; it gets its name here after its digest was compared. Raises OSError."""
+        """Download one output. The file gets its final name only after its digest is verified. Raises OSError."""
         target = folder / path
-        # The last piece may bring what was added since the host told the size.
-        draft = target.with_name(target.name + ".fetched")
-        download = Download(draft, size + CHUNK_BYTES, partial(on_thread, self._disk), self._limiter)
+        # Allow one extra chunk, because the file may have grown since the host reported its size.
+        temp_path = target.with_name(target.name + ".fetched")
+        download = Download(temp_path, size + CHUNK_BYTES, partial(on_thread, self._disk), self._limiter)
         async with self._transfers:
             await on_thread(self._disk, target.parent.mkdir, parents=True, exist_ok=True)
             request = self._call("hash", name=folder.name, path=path, within_s=_hash_timeout_s(size))
-            hashing = asyncio.ensure_future(request)
+            hash_task = asyncio.ensure_future(request)
             try:
                 for _ in range(TRIES):
-                    actual = await download.complete(partial(self._rest, folder.name, path, size))
-                    if actual == (await asyncio.shield(hashing))["sha256"]:
-                        await on_thread(self._disk, draft.replace, target)
+                    local_digest = await download.complete(partial(self._rest, folder.name, path, size))
+                    if local_digest == (await asyncio.shield(hash_task))["sha256"]:
+                        await on_thread(self._disk, temp_path.replace, target)
                         return
                     await download.discard()
             finally:
-                hashing.cancel()
-        raise OSError(f"its output {path!r} arrived {TRIES} times with other bytes than it has on {self._host}")
+                hash_task.cancel()
+        raise OSError(f"output {path!r} from {self._host} failed its checksum in all {TRIES} download attempts")
 
     @asynccontextmanager
     async def _rest(self, name: str, path: str, size: int, have: int) -> AsyncIterator[Rest]:
-        """An output as a source."""
-        async with aclosing(_ahead(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))) as pieces:
-            yield have, pieces
+        """Yield a download source for the rest of an output, starting at byte `have`."""
+        async with aclosing(_ahead(self._get(name, path, at) for at in range(have, size, CHUNK_BYTES))) as chunks:
+            yield have, chunks
 
     async def _get(self, name: str, path: str, offset: int) -> bytes:
-        answer = await self._call("get", name=name, path=path, offset=offset, most=CHUNK_BYTES)
-        return bytes(answer["body"][:CHUNK_BYTES])
+        response = await self._call("get", name=name, path=path, offset=offset, most=CHUNK_BYTES)
+        return bytes(response["body"][:CHUNK_BYTES])
 
-    async def read(self, name: str, path: str, most: int) -> bytes | None:
-        """The first `most` bytes of a small file; None when it does not exist."""
+    async def read(self, name: str, path: str, max_bytes: int) -> bytes | None:
+        """Return the beginning of a small remote file, up to the given size, or None if the file does not exist."""
         data = b""
-        while len(data) < most:
+        while len(data) < max_bytes:
             try:
                 part = (await self._call("get", name=name, path=path, offset=len(data), most=MAX_BODY_BYTES))["body"]
             except RemoteError:
@@ -134,20 +136,20 @@ class FileTransfer:
             if not part:
                 break
             data += part
-        return data[:most]
+        return data[:max_bytes]
 
     async def local_sizes(self, folder: Path) -> dict[str, int]:
-        """How many bytes of each mirrored file are here."""
+        """Return the local size of each mirrored file."""
         return await on_thread(self._disk, mirrored_sizes, folder)
 
     async def mirror(self, folder: Path, body: bytes, files: Mapping[str, Any]) -> bool:
-        """Append what a poll returned of the mirrored files; returns whether there is more.
+        """Append the data from a poll to the mirrored files. Return whether the host has more data.
 
-        What cannot be written here is fetched again by the next poll.
+        Data that cannot be written locally is fetched again by the next poll.
         """
-        at, more = 0, False
+        offset, has_more = 0, False
         for file, (start, count, size) in files.items():
-            data, at = body[at : at + count], at + count
+            data, offset = body[offset : offset + count], offset + count
             if file in MIRRORED and count:
                 try:
                     await on_thread(self._disk, _append, folder / file, start, data)
@@ -160,12 +162,12 @@ class FileTransfer:
                         error,
                     )
                     continue
-                more = more or start + count < size
-        return more
+                has_more = has_more or start + count < size
+        return has_more
 
 
 def named_outputs(result: bytes) -> list[str]:
-    """The outputs that a result.json names, as glob patterns; none when it cannot be read."""
+    """Return glob patterns for the outputs listed in a result.json, or an empty list if it cannot be decoded."""
     try:
         outputs = decode_result(result).outputs
     except UNDECODABLE:
@@ -182,15 +184,15 @@ def output_pattern(pattern: str) -> str:
 
 
 def checked_output(path: str) -> str:
-    """The path that a host gives for an output, if it is within the output directories. Raises OSError."""
+    """Return an output path reported by a host. Raises OSError if it is outside the output directories."""
     parts = PurePosixPath(path).parts
     if len(parts) < 2 or parts[0] not in PARTS or ".." in parts or path.startswith("/") or "\0" in path:
-        raise OSError(f"the host names the output {path!r}, which is not below out/")
+        raise OSError(f"the host reported the output path {path!r}, which is outside out/")
     return path
 
 
 def contiguous_bytes(size: int) -> int:
-    """How much of an interrupted file certainly has no gap, as pieces arrive out of order."""
+    """Return the offset up to which a partial file is known to have no gaps. Chunks can arrive out of order."""
     return max(size // CHUNK_BYTES - WINDOW, 0) * CHUNK_BYTES
 
 
@@ -199,7 +201,7 @@ def _hash_timeout_s(size: int) -> float:
 
 
 async def _ahead(calls: Iterable[Coroutine[Any, Any, T]]) -> AsyncGenerator[T, None]:
-    """The results of calls in order, while the next ones are under way. The first failure cancels them."""
+    """Yield the results of `calls` in order, running up to `WINDOW` concurrently. A failure cancels the rest."""
     todo = iter(calls)
     tasks = deque(asyncio.create_task(call) for call in islice(todo, WINDOW))
     try:
@@ -225,18 +227,18 @@ def mirrored_sizes(folder: Path) -> dict[str, int]:
 
 
 def _append(path: Path, start: int, data: bytes) -> None:
-    """Append to a mirrored file. A file that begins again on the host begins again here."""
+    """Append to a mirrored file. If the remote file was truncated, start a new local file."""
     if not start and _size(path):
         if path.suffix == ".log":
             path.replace(path.with_name(path.name + ".1"))
         else:
             path.unlink()
     with path.open("ab") as file:
-        if file.tell() == start:  # else a concurrent poll has appended it already
+        if file.tell() == start:  # Otherwise a concurrent poll has already appended this data.
             file.write(data)
 
 
-def _read(path: Path, offset: int, most: int) -> bytes:
+def _read(path: Path, offset: int, max_bytes: int) -> bytes:
     with path.open("rb") as file:
         file.seek(offset)
-        return file.read(most)
+        return file.read(max_bytes)

@@ -1,6 +1,6 @@
-"""Which host keys a known-hosts file trusts, and which it marks as revoked.
+"""Reads trusted and revoked host keys from known_hosts files.
 
-As with OpenSSH, a line that cannot be read is skipped, and a revoked key is refused whatever else is said of it.
+As in OpenSSH, invalid lines are skipped, and a revoked key is rejected even if another line trusts it.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ REVOKED, AUTHORITY = "@revoked", "@cert-authority"
 
 
 class KnownHosts:
-    """The entries of a text in OpenSSH's format."""
+    """The parsed entries of an OpenSSH known_hosts file."""
 
     def __init__(self, text: str = "") -> None:
-        import asyncssh  # only nodes with SSH hosts load it
+        import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
         self._trusted, self._revoked = asyncssh.SSHKnownHosts(), asyncssh.SSHKnownHosts()
-        #: a line's number and why it is skipped
+        #: Line number and reason for each skipped line.
         self.skipped: list[tuple[int, str]] = []
         for number, line in enumerate(text.split("\n"), 1):
             words = line.split()
@@ -33,9 +33,9 @@ class KnownHosts:
             marker = words.pop(0) if words[0].startswith("@") else ""
             try:
                 if marker not in ("", REVOKED, AUTHORITY):
-                    raise ValueError(f"nothing is called {marker}")
+                    raise ValueError(f"unknown marker {marker}")
                 if len(words) < 3:
-                    raise ValueError("it has no host, type and key")
+                    raise ValueError("expected a host, a key type and a key")
                 hosts, kind, key = words[:3]
                 hosts = hosts if hosts.startswith("|") else hosts.lower()
                 asyncssh.import_public_key(f"{kind} {key}")
@@ -49,24 +49,24 @@ class KnownHosts:
     def keys_of(
         self, host: str, address: str = "", port: int | None = None
     ) -> tuple[list[asyncssh.SSHKey], list[asyncssh.SSHKey], list[asyncssh.SSHKey]]:
-        """Keys that a host may show, authorities that may sign them, and keys that are refused."""
+        """Return the trusted keys, trusted certificate authorities and revoked keys for a host."""
         host = host.lower()
         trusted, authorities = self._trusted.match(host, address, port)[:2]
-        # An entry without a port is about the host at any.
-        revoked = [key for one in {port, None} for key in self._revoked.match(host, address, one)[0]]
+        # A revocation without a port applies to every port of the host.
+        revoked = [key for entry_port in {port, None} for key in self._revoked.match(host, address, entry_port)[0]]
         return list(trusted), list(authorities), revoked
 
 
 def read(*paths: Path | None) -> KnownHosts:
-    """Return the entries of files in any encoding. Raises OSError."""
+    """Read and merge known_hosts files in any text encoding. Raises OSError."""
     texts = (text_files.decode(path.read_bytes(), "replace") for path in dict.fromkeys(paths) if path is not None)
     return _parse("\n".join(texts))
 
 
-#: many hosts are connected to by one file
+#: Cached, because many hosts use the same file.
 _parse = lru_cache(maxsize=4)(KnownHosts)
 
 
 def complaints(path: Path | None) -> list[str]:
-    """A sentence for each line that is skipped. Raises OSError."""
-    return [f"{path}, line {number} is skipped: {why}" for number, why in read(path).skipped]
+    """Return a warning for each skipped line. Raises OSError."""
+    return [f"{path}: skipped line {number}: {reason}" for number, reason in read(path).skipped]

@@ -1,7 +1,8 @@
-"""Logging in to SSH hosts.
+"""SSH login and host key verification.
 
-The host key must be the pinned one or be in the known-hosts file, which must not revoke it, and only its owner may read
-the private key. Nothing is interactive. The user's configuration of `ssh` is used where the target names it.
+The host key must match the pinned key or an entry in known_hosts, and must not be revoked. The private key file must be
+readable only by its owner. Logins never prompt for input. The user's SSH configuration is used if the target specifies
+it.
 """
 
 from __future__ import annotations
@@ -26,35 +27,36 @@ if TYPE_CHECKING:
     Tunnel = asyncssh.SSHClientConnection | ProxyCommand
 
 CONNECT_S = 20.0
-#: a longer chain of jump hosts is taken for a loop
+#: A longer chain of jump hosts is treated as a cycle.
 MAX_JUMPS = 10
 DEFAULT_KEY = "~/.ssh/id_ed25519"
-#: where asyncio could not connect to
+#: Extracts the address and port from an asyncio connection error.
 _PLACE = re.compile(r"\('([^']+)', (\d+)")
 _PUBLIC_KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s+AAAA\S+")
 
 
 class HostUnreachable(OSError):  # noqa: N818
-    """No trusted connection to the host; the text says why."""
+    """A trusted connection to the host could not be established. The message gives the reason."""
 
 
 class UntrustedHost(HostUnreachable):
-    """The host shows a key that is not the expected one."""
+    """The host presented an unexpected key."""
 
 
 class RevokedKey(UntrustedHost):
-    """The host shows a key that the known-hosts file marks as revoked."""
+    """The host presented a key that known_hosts marks as revoked."""
 
 
 @dataclass(frozen=True, slots=True)
 class SshTarget:
-    """How to connect to a host. Without a `host_key` (a public key line), `known_hosts` must have one.
+    """Connection parameters for an SSH host.
 
-    A key that `known_hosts` marks as revoked is never taken.
+    If `host_key` (a public key line) is empty, `known_hosts` must contain the host's key. A key that `known_hosts`
+    marks as revoked is always rejected.
 
-    Without a `key_file` the user's SSH agent and the keys in ~/.ssh are tried, as `ssh` does. Where `config` names the
-    user's configuration of `ssh`, the address may be an alias in it, and what the target leaves open comes from there.
-    The known-hosts files of that configuration are then trusted too.
+    Without `key_file`, the user's SSH agent and the keys in ~/.ssh are tried, as in `ssh`. If `config` is the path of
+    the user's SSH configuration, the address may be an alias from that file, unset parameters are read from it, and the
+    known_hosts files that it lists are also trusted.
     """
 
     address: str
@@ -63,58 +65,62 @@ class SshTarget:
     key_file: Path | None
     host_key: str = ""
     known_hosts: Path | None = None
-    #: the directory of this cluster on the host
+    #: This cluster's directory on the host.
     root: str = "~/.ringrift"
     python: str = "python3"
     config: Path | None = None
-    #: hosts to go through, as `ssh -J` takes them
+    #: Jump hosts, in the format of `ssh -J`.
     jump: str = ""
-    #: a node logs in, not an operator, so a `key_file` is never looked up in an SSH agent
+    #: True if a node logs in rather than an operator. In that case, `key_file` is never looked up in an SSH agent.
     unattended: bool = False
 
 
 def connection_errors() -> tuple[type[Exception], ...]:
-    """What a broken connection or an invalid answer raises."""
-    import asyncssh  # only nodes with SSH hosts load it
+    """Return the exception types that indicate a broken connection or an invalid response."""
+    import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
     return (OSError, EOFError, ValueError, LookupError, AttributeError, asyncssh.Error)
 
 
 async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0) -> asyncssh.SSHClientConnection:
-    """Connect to a host that shows the right key. Raises HostUnreachable.
+    """Connect to a host and verify its host key. Raises HostUnreachable.
 
-    `tunnel` is a connection to the jump host before it; `depth` counts the hosts for which it is itself a jump host.
+    `tunnel` is the connection to the preceding jump host. `depth` is the nesting level when this host is itself a jump
+    host.
     """
     import asyncssh
 
     logging.getLogger("asyncssh").setLevel(logging.WARNING)
-    where = f"{target.user}@{target.address}".removeprefix("@")
-    locked: list[str] = []
+    destination = f"{target.user}@{target.address}".removeprefix("@")
+    encrypted_keys: list[str] = []
     if target.key_file is not None:
-        _check_mode(target.key_file, where)
+        _check_mode(target.key_file, destination)
     try:
-        configured = await asyncio.to_thread(_configured, target)
-        where = f"{configured.options.username}@{target.address}"
-        known, pinned = known_hosts.read(target.known_hosts, *configured.known_hosts_files), _pinned(target.host_key)
+        host_config = await asyncio.to_thread(_configured, target)
+        destination = f"{host_config.options.username}@{target.address}"
+        known_keys, pinned_keys = (
+            known_hosts.read(target.known_hosts, *host_config.known_hosts_files),
+            _pinned(target.host_key),
+        )
 
         def keys_of(host: str, address: str, port: int | None) -> Any:
-            trusted, authorities, revoked = known.keys_of(host, address, port)
-            return (pinned, [], revoked) if pinned else (trusted, authorities, revoked)
+            trusted, authorities, revoked = known_keys.keys_of(host, address, port)
+            return (pinned_keys, [], revoked) if pinned_keys else (trusted, authorities, revoked)
 
         def unlock(name: str) -> str:
-            """Called for a key that the host would take and that no agent has."""
-            locked.append(name or str(target.key_file))
+            """Record a key that the host would accept, but that is encrypted and not in the SSH agent."""
+            encrypted_keys.append(name or str(target.key_file))
             raise asyncssh.KeyImportError("Passphrase is not known")
 
-        tunnel = tunnel or await _jump(target, configured, depth)
-        agent_path = configured.agent_path if target.key_file is None or _is_operator(target) else ""
+        tunnel = tunnel or await _jump(target, host_config, depth)
+        agent_path = host_config.agent_path if target.key_file is None or _is_operator(target) else ""
         async with asyncio.timeout(CONNECT_S), client_keys.agent_keys(agent_path) as in_agent:
             connection = await asyncssh.connect(
-                configured.address,
-                options=configured.options,
+                host_config.address,
+                options=host_config.options,
                 config=None,
-                client_keys=_keys(target, configured, in_agent) or None,
-                client_certs=list(configured.certificate_files),
+                client_keys=_keys(target, host_config, in_agent) or None,
+                client_certs=list(host_config.certificate_files),
                 agent_path=None,
                 tunnel=tunnel,
                 passphrase=unlock,
@@ -135,41 +141,45 @@ async def log_in(target: SshTarget, tunnel: Tunnel | None = None, depth: int = 0
             tunnel.abort()
         if not isinstance(error, connection_errors()) or isinstance(error, HostUnreachable):
             raise
-        raise _unreachable(target, where, error, locked) from error
+        raise _unreachable(target, destination, error, encrypted_keys) from error
 
 
-def _unreachable(target: SshTarget, where: str, error: Exception, locked: list[str]) -> HostUnreachable:
+def _unreachable(target: SshTarget, destination: str, error: Exception, encrypted_keys: list[str]) -> HostUnreachable:
     import asyncssh
 
-    if locked:
-        # An operator has an agent; a gateway has to do without.
+    if encrypted_keys:
+        # An operator can use an SSH agent, but a gateway cannot.
         command = "ssh-add" if _is_operator(target) else "ssh-keygen -p -f"
         return HostUnreachable(
-            f"{where}: the key {locked[0]} is locked with a passphrase; run `{command} {locked[0]}`, which unlocks it"
+            f"{destination}: the key {encrypted_keys[0]} is protected by a passphrase; "
+            f"run `{command} {encrypted_keys[0]}` to unlock it"
         )
     if not isinstance(error, asyncssh.HostKeyNotVerifiable):
-        return HostUnreachable(f"{where}: {_why_no_login(error)}")
+        return HostUnreachable(f"{destination}: {_why_no_login(error)}")
     if "revoked" in str(error):
         return RevokedKey(
-            f"{where}: its host key is marked as revoked in {target.known_hosts}; give that machine a new one"
+            f"{destination}: the host key is marked as revoked in {target.known_hosts}; "
+            "generate a new key on that machine"
         )
-    wanted = "the one that is pinned" if target.host_key else f"in {target.known_hosts or 'any known-hosts file'}"
-    return UntrustedHost(f"{where}: its host key is not {wanted}; check which machine answers there")
+    problem = "the pinned key" if target.host_key else f"in {target.known_hosts or 'any known_hosts file'}"
+    return UntrustedHost(f"{destination}: the host key is not {problem}; verify that this is the right machine")
 
 
 def _why_no_login(error: Exception) -> str:
-    """What went wrong, and what to look at."""
+    """Describe a login failure and suggest what to check."""
     import asyncssh
 
     match error:
         case TimeoutError():
-            return f"no answer within {CONNECT_S:g} s; is it on, and is that its address?"
+            return f"no response within {CONNECT_S:g} s; check that the machine is running and the address is correct"
         case socket.gaierror():
-            return f"no address is known for this name ({error.strerror})"
-        case OSError(errno=int(number)) if place := _PLACE.search(str(error)):
-            return f"{place[1]} port {place[2]}: {os.strerror(number)}; does its SSH server run there?"
+            return f"cannot resolve the host name ({error.strerror})"
+        case OSError(errno=int(number)) if endpoint := _PLACE.search(str(error)):
+            return (
+                f"{endpoint[1]} port {endpoint[2]}: {os.strerror(number)}; check that an SSH server is listening there"
+            )
         case asyncssh.PermissionDenied():
-            return f"{error}; does it know this user and the key?"
+            return f"{error}; check the user name and that the key is authorized on the host"
     return sentence_of(error)
 
 
@@ -178,76 +188,76 @@ def _is_operator(target: SshTarget) -> bool:
 
 
 def _configured(target: SshTarget) -> HostConfig:
-    """Complete a target from the user's configuration. Raises ValueError about a line of that."""
+    """Resolve a target through the user's SSH configuration. Raises ValueError if the configuration is invalid."""
     return resolve(target.address, target.port, target.user, target.config)
 
 
-async def _jump(target: SshTarget, configured: HostConfig, depth: int = 0) -> Tunnel | None:
+async def _jump(target: SshTarget, host_config: HostConfig, depth: int = 0) -> Tunnel | None:
     """Return the proxy command of a target, or a connection to its last jump host. Raises HostUnreachable."""
-    if configured.proxy_command and not (target.jump or configured.jump):
-        return ProxyCommand(configured.proxy_command)
+    if host_config.proxy_command and not (target.jump or host_config.jump):
+        return ProxyCommand(host_config.proxy_command)
     connection = None
-    for hop in (target.jump or configured.jump).split(","):
-        # The configuration may name one host to go through for all, itself included.
+    for hop in (target.jump or host_config.jump).split(","):
+        # Skip the target itself, because the configuration may set one jump host for all hosts.
         if hop and (login := read_login(hop)).address != target.address:
             if depth >= MAX_JUMPS:
-                raise HostUnreachable(f"{hop}: {target.config} has it go through itself (ProxyJump)")
-            there = replace(target, address=login.address, port=login.port, user=login.user, jump="", host_key="")
+                raise HostUnreachable(f"{hop}: the ProxyJump settings in {target.config} form a cycle")
+            jump_target = replace(target, address=login.address, port=login.port, user=login.user, jump="", host_key="")
             try:
-                connection = await log_in(replace(there, key_file=None), connection, depth + 1)
+                connection = await log_in(replace(jump_target, key_file=None), connection, depth + 1)
             except RevokedKey:
                 raise
             except UntrustedHost as error:
-                raise HostUnreachable(f"{error}; `ssh {hop}` asks about its key and keeps it") from error
+                raise HostUnreachable(f"{error}; run `ssh {hop}` to confirm and save its host key") from error
     return connection
 
 
 def _keys(
     target: SshTarget, configured: HostConfig, in_agent: list[asyncssh.SSHKeyPair]
 ) -> list[client_keys.ClientKey]:
-    """Return the keys to offer: the target's own, or else those of the configuration and the agent."""
+    """Return the keys to offer: the target's key file if set, otherwise the configured keys and agent keys."""
     if target.key_file is not None:
         return client_keys.keys_of_file(target.key_file, in_agent)
-    # A gateway offers its default key even if the configuration names others.
+    # A gateway offers its default key even if the configuration lists other keys.
     files = [*configured.identity_files, *([Path(DEFAULT_KEY).expanduser()] if target.unattended else [])]
     return client_keys.ordered_keys(files, in_agent, identities_only=configured.identities_only)
 
 
 def _pinned(host_key: str) -> list[asyncssh.SSHKey]:
-    """The public key in a text. A line of ssh-keyscan or of a known-hosts file begins with the name of the host."""
+    """Parse a pinned public key, ignoring the leading host name in ssh-keyscan output or a known_hosts line."""
     import asyncssh
 
-    found = _PUBLIC_KEY.search(host_key)
-    return [asyncssh.import_public_key(found[0] if found else host_key)] if host_key else []
+    match = _PUBLIC_KEY.search(host_key)
+    return [asyncssh.import_public_key(match[0] if match else host_key)] if host_key else []
 
 
-def _check_mode(path: Path, where: str) -> None:
-    """Only its owner may read a private key. Raises HostUnreachable."""
+def _check_mode(path: Path, destination: str) -> None:
+    """Raise HostUnreachable unless the private key file exists and only its owner can access it."""
     try:
         mode = path.stat().st_mode
     except OSError as error:
-        raise HostUnreachable(f"{where}: its key file {path} cannot be read: {error.strerror}") from error
+        raise HostUnreachable(f"{destination}: cannot read the key file {path}: {error.strerror}") from error
     if mode & 0o077:
-        raise HostUnreachable(f"{where}: others can read its key file {path}; chmod 600 {path}")
+        raise HostUnreachable(f"{destination}: other users can read the key file {path}; run chmod 600 {path}")
 
 
 def is_known(target: SshTarget) -> bool:
-    """Whether there is a key that a host has to show."""
-    configured = _configured(target)
-    place = configured.options
-    port = place.port if place.port != PORT else None
-    known = known_hosts.read(target.known_hosts, *configured.known_hosts_files)
-    trusted, authorities, _ = known.keys_of(place.host_key_alias or place.host, port=port)
+    """Return whether a pinned key, trusted key or certificate authority is available to verify the host."""
+    host_config = _configured(target)
+    options = host_config.options
+    port = options.port if options.port != PORT else None
+    known_keys = known_hosts.read(target.known_hosts, *host_config.known_hosts_files)
+    trusted, authorities, _ = known_keys.keys_of(options.host_key_alias or options.host, port=port)
     return bool(target.host_key or trusted or authorities)
 
 
 def host_of(target: SshTarget) -> str:
-    """The name or address that stands for a target in the configuration. Raises ValueError about a line of that."""
+    """Return the target's host name after resolving aliases. Raises ValueError if the SSH configuration is invalid."""
     return str(_configured(target).options.host)
 
 
 async def shown_host_key(target: SshTarget) -> str:
-    """The key that a host shows. Raises HostUnreachable."""
+    """Return the public key that the host presents. Raises HostUnreachable."""
     import asyncssh
 
     tunnel = None
@@ -272,5 +282,5 @@ async def shown_host_key(target: SshTarget) -> str:
 
 
 def sentence_of(error: BaseException) -> str:
-    """What an error says, or its name when it says nothing."""
+    """Return the exception's message, or its type name if the message is empty."""
     return str(error).strip() or type(error).__name__

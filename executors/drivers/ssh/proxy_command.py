@@ -25,14 +25,14 @@ class ProxyCommand:
     async def create_connection(
         self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int
     ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-        """Start the command, which already names the host and the port. Raises OSError."""
-        ours, theirs = socket.socketpair()
+        """Start the command, whose arguments already contain the host and port. Raises OSError."""
+        local_socket, child_socket = socket.socketpair()
         try:
-            with theirs:
-                self._start(theirs)
-            return await asyncio.get_running_loop().create_connection(protocol_factory, sock=ours)
+            with child_socket:
+                self._start(child_socket)
+            return await asyncio.get_running_loop().create_connection(protocol_factory, sock=local_socket)
         except BaseException:
-            ours.close()
+            local_socket.close()
             raise
 
     def _start(self, stream: socket.socket) -> None:
@@ -51,4 +51,4 @@ class ProxyCommand:
     abort = close
 
     async def wait_closed(self) -> None:
-        """Return at once, because `close` waits for the command."""
+        """Return immediately, because `close` already waits for the command to exit."""

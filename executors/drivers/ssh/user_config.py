@@ -1,7 +1,7 @@
 """Resolves a host through the user's SSH configuration.
 
-OpenSSH does this itself (`ssh -G`), because asyncssh reads many valid files differently. asyncssh reads the file only
-where `ssh` is not installed or rejects it, for example for a byte order mark.
+OpenSSH (`ssh -G`) is preferred, because asyncssh interprets many valid files differently. asyncssh parses the file only
+if `ssh` is not installed or rejects the file, for example because of a byte order mark.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ if TYPE_CHECKING:
 
 #: `Match exec` runs the user's commands, which may use the network.
 RESOLVE_TIMEOUT_S = 60.0
-#: A comment after an option, which `ssh` accepts and asyncssh does not. Commands have no comments.
+#: Matches a trailing comment, which `ssh` accepts but asyncssh does not. Command options cannot have comments.
 _COMMENT = re.compile(
     r"""^(?![ \t]*(?:proxy|remote)command)((?:"[^"\n]*"|[^"\n])*?)[ \t]#.*$""", re.MULTILINE | re.IGNORECASE
 )
-#: Host and user names are inserted into the shell commands of `ProxyCommand` and `Match exec`.
+#: Matches shell syntax, which is unsafe because host and user names are inserted into the shell commands of
+#: `ProxyCommand` and `Match exec`.
 _SHELL_SYNTAX = re.compile(r"""^-|[\x00-\x20'"`;&<>|(){}]|\$.|\\$""")
 #: Options in the output of `ssh -G` that asyncssh interprets like OpenSSH.
 _PASSED_ON = ("addressfamily", "bindaddress", "ciphers", "hostkeyalias", "kexalgorithms", "macs", "pkcs11provider")
@@ -40,7 +41,7 @@ _DEFAULT_KEYS = ("~/.ssh/id_rsa", "~/.ssh/id_ecdsa", "~/.ssh/id_ed25519")
 
 @dataclass(frozen=True, slots=True)
 class HostConfig:
-    """What the configuration specifies for one host."""
+    """The resolved SSH configuration for one host."""
 
     #: The host name, port, user and algorithms.
     options: asyncssh.SSHClientConnectionOptions
@@ -48,20 +49,20 @@ class HostConfig:
     address: str
     #: Jump hosts, in the format of `ssh -J`.
     jump: str
-    #: The arguments of the `ProxyCommand`; empty without one.
+    #: The arguments of the `ProxyCommand`. Empty if none is configured.
     proxy_command: tuple[str, ...]
     identity_files: tuple[Path, ...]
     certificate_files: tuple[Path, ...]
     identities_only: bool
-    #: The socket of the SSH agent; empty without one.
+    #: The socket path of the SSH agent. Empty if there is no agent.
     agent_path: str
     known_hosts_files: tuple[Path, ...]
 
 
 def resolve(address: str, port: int, user: str, config: Path | None) -> HostConfig:
-    """Return the configuration of a host. A user, and a port other than 22, override the file.
+    """Return the configuration of a host. An explicit user, or a port other than 22, overrides the file.
 
-    Without `config` only defaults apply. Raises ValueError for an invalid name or line, and OSError.
+    If `config` is None, only the defaults apply. Raises ValueError for an invalid name or line, and OSError.
     """
     if config is None:
         return _with_asyncssh(address, port, user, "")
@@ -75,9 +76,9 @@ def resolve(address: str, port: int, user: str, config: Path | None) -> HostConf
 
 
 def _ask_openssh(address: str, port: int, user: str, config: Path) -> dict[str, list[str]]:
-    """Return the values of each option; nothing if `ssh` is missing or fails."""
+    """Return the values of each option from `ssh -G`, or an empty dict if `ssh` is missing or fails."""
     command = ["ssh", "-G", *(["-p", str(port)] if port != PORT else []), *(["-l", user] if user else [])]
-    # -F also turns off /etc/ssh/ssh_config, so it is given only for a file that `ssh` would not read by itself.
+    # -F also disables /etc/ssh/ssh_config, so pass it only for a file that `ssh` does not read by default.
     if not _is_default(config):
         command += ["-F", str(config) if config.exists() else os.devnull]
     try:
@@ -101,7 +102,7 @@ def _ask_openssh(address: str, port: int, user: str, config: Path) -> dict[str, 
 
 
 def _is_default(config: Path) -> bool:
-    """Return whether `ssh` reads this file by default. It takes the home directory from the user database."""
+    """Return whether `ssh` reads this file by default. `ssh` gets the home directory from the user database."""
     try:
         return config == Path(pwd.getpwuid(os.getuid()).pw_dir, ".ssh", "config")
     except KeyError:
@@ -176,11 +177,11 @@ def _with_asyncssh(address: str, port: int | tuple[()], user: str, text: str, so
 
 
 def _options(text: str, source: Path | None = None, **arguments: Any) -> asyncssh.SSHClientConnectionOptions:
-    """Return asyncssh's options for the text of a configuration. Errors name `source` as its file."""
-    import asyncssh  # only nodes with SSH hosts load it
+    """Build asyncssh options from configuration text. Error messages use `source` as the file name."""
+    import asyncssh  # Imported lazily, because only nodes with SSH hosts need it.
 
     if not text:
-        # An empty tuple instead of the list would mean the default file.
+        # `config` must be an empty list, because an empty tuple selects the default file.
         return asyncssh.SSHClientConnectionOptions(config=[], client_keys=None, **arguments)
     with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
         file.write(text)
@@ -192,13 +193,13 @@ def _options(text: str, source: Path | None = None, **arguments: Any) -> asyncss
 
 
 def _paths(texts: Sequence[str]) -> tuple[Path, ...]:
-    """Return those of the paths that are readable files. As with `ssh`, the others are ignored."""
+    """Return the paths that are readable files. Like `ssh`, ignore all other paths."""
     paths = [os.path.expanduser(text) for text in texts]  # noqa: PTH111
     return tuple(Path(path) for path in paths if os.access(path, os.R_OK) and Path(path).is_file())
 
 
 def _shell() -> str:
-    """Return the user's shell, as `ssh` does. The account of a service has none that runs commands."""
+    """Return the user's shell, as `ssh` does. Use /bin/sh for service accounts, which have no usable shell."""
     shell = os.environ.get("SHELL", "")
     return "/bin/sh" if Path(shell).name in ("", "nologin", "false") else shell
 

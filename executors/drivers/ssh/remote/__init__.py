@@ -1,12 +1,12 @@
-"""The server program that runs on an SSH host while a connection lasts (Python 3.8, standard library only).
+"""The server program that runs on an SSH host for the duration of a connection (Python 3.8, standard library only).
 
-It reads requests from standard input and answers on standard output. It has no state of its own: all state is in files,
-and the shims of jobs run in sessions of their own, so a lost connection ends nothing but this program. `programs` in
-`connection` lists the modules that are sent to a host.
+The server reads requests from standard input and writes responses to standard output. All state is in files, and each
+job's shim runs in its own session, so losing the connection stops only the server. `connection.programs` lists the
+modules that are uploaded to a host.
 
-    <root>/lib/DIGEST/...     these modules, one directory for each version
-    <root>/owner              the incarnation of the agent that may start jobs here
-    <root>/jobs/NAME/...      the directory of a job, as on a node
-    <root>/checkpoints/...    checkpoint directories, shared by the jobs of an item
-    <root>/files/DIGEST       inputs by sha256; DIGEST.partial is incomplete
+    <root>/lib/DIGEST/...     the uploaded modules, one directory per version
+    <root>/owner              the incarnation of the agent that may start jobs on this host
+    <root>/jobs/NAME/...      a job directory, with the same layout as on a node
+    <root>/checkpoints/...    checkpoint directories, shared by the jobs of a work item
+    <root>/files/DIGEST       inputs, named by SHA-256 digest; DIGEST.partial is an incomplete upload
 """

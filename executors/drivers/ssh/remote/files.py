@@ -1,4 +1,4 @@
-"""The directory of one agent on an SSH host: its owner, inputs and checkpoints."""
+"""Manages an agent's directory on an SSH host: ownership, input files and checkpoints."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from executors.jobs import checkpoint_archive
 from executors.process import control as process_control
 from executors.process import shim
 
-#: a packed checkpoint in a job's directory
+#: Name of the checkpoint archive in a job directory.
 PACKED = "checkpoint.tar"
 
 
@@ -26,7 +26,7 @@ class Superseded(Exception):  # noqa: N818
 
 
 class HostDir:
-    """The paths in it, and its lock files."""
+    """Paths and lock files in the agent's directory on the host."""
 
     def __init__(self, path: str) -> None:
         self.path = Path(path)
@@ -39,39 +39,41 @@ class HostDir:
         self._incarnation = -1
 
     def job(self, name: str) -> Path:
-        """The directory of a job. Raises ValueError."""
+        """Return the directory of a job. Raises ValueError."""
         return self.jobs / _one_part(name)
 
     def checkpoint(self, name: str) -> Path:
-        """The checkpoint directory that the jobs of one item share. Raises ValueError."""
+        """Return the checkpoint directory that the jobs of a work item share. Raises ValueError."""
         return self.checkpoints / _one_part(name)
 
     def file(self, digest: str) -> Path:
-        """Where an input is or would be. Raises ValueError."""
+        """Return the path of an input file, which may not exist yet. Raises ValueError."""
         if len(digest) != 64 or not set(digest) <= set("0123456789abcdef"):
-            raise ValueError(f"{digest!r} is not a sha256")
+            raise ValueError(f"{digest!r} is not a valid SHA-256 digest")
         return self.files / digest
 
     def disk(self) -> tuple[int, int]:
-        """Free and total bytes of its disk."""
+        """Return the free and total bytes of the disk."""
         usage = shutil.disk_usage(self.path)
         return usage.free, usage.total
 
     def claim(self, incarnation: int) -> None:
-        """Become the only agent that starts jobs here. Raises Superseded when a newer one has claimed the host."""
+        """Take exclusive ownership of the host. Raises Superseded if a newer agent has claimed it."""
         with self.alone("owner"):
             owner = self._owner()
             if owner > incarnation:
-                raise Superseded(f"incarnation {owner} has this host, newer than {incarnation}")
+                raise Superseded(
+                    f"this host is claimed by agent incarnation {owner}, which is newer than {incarnation}"
+                )
             shim.write_atomically(str(self.path / "owner"), json.dumps({"incarnation": incarnation}))
             self._incarnation = incarnation
 
     @contextlib.contextmanager
     def owned(self) -> Iterator[None]:
-        """Keep other agents from claiming the host until the block ends. Raises Superseded when one has."""
+        """Prevent other agents from claiming the host during the block. Raises Superseded if one already has."""
         with self.alone("owner"):
             if self._owner() != self._incarnation:
-                raise Superseded("another agent has this host now")
+                raise Superseded("another agent has claimed this host")
             yield
 
     def _owner(self) -> int:
@@ -79,12 +81,12 @@ class HostDir:
         return int(owner.get("incarnation", -1))
 
     @contextlib.contextmanager
-    def alone(self, what: str) -> Iterator[None]:
-        """Take a lock file: the server program of a lost connection may still be running.
+    def alone(self, name: str) -> Iterator[None]:
+        """Hold an exclusive file lock, because the server program of a lost connection may still be running.
 
-        The lock of a job is taken before that of the owner.
+        Always acquire a job's lock before the owner lock.
         """
-        path = self.path / f"{what}.lock"
+        path = self.path / f"{name}.lock"
         while True:
             with path.open("w") as file:
                 fcntl.flock(file, fcntl.LOCK_EX)
@@ -92,7 +94,7 @@ class HostDir:
                     if not os.path.samestat(path.stat(), os.fstat(file.fileno())):
                         continue
                 except FileNotFoundError:
-                    continue  # the previous owner of the lock has removed the file
+                    continue  # The previous lock holder removed the file.
                 try:
                     yield
                 finally:
@@ -102,38 +104,38 @@ class HostDir:
 
 def _one_part(name: str) -> str:
     if "/" in name or name in ("", ".", ".."):
-        raise ValueError(f"{name!r} is not the name of a job directory")
+        raise ValueError(f"invalid job directory name {name!r}")
     return name
 
 
 def pack_checkpoint(folder: Path) -> int:
-    """Pack the checkpoint of a job into one file of its directory; its size, 0 when there is nothing to pack.
+    """Archive a job's checkpoint into the job directory. Return the archive size, or 0 if the checkpoint is empty.
 
     Raises BadCheckpoint.
     """
     with (folder / PACKED).open("wb") as file:
-        found = checkpoint_archive.pack((folder / "checkpoint").resolve(), file, comment=folder.name)
-        return file.tell() if found else 0
+        has_files = checkpoint_archive.pack((folder / "checkpoint").resolve(), file, comment=folder.name)
+        return file.tell() if has_files else 0
 
 
-def delete_old_checkpoints(root: HostDir, kept_s: float) -> None:
-    """Delete checkpoints that no job uses and that were not written to for `kept_s`."""
+def delete_old_checkpoints(root: HostDir, retention_s: float) -> None:
+    """Delete checkpoints that no job uses and that have not been modified within the retention period."""
     used = {(job / "checkpoint").resolve().name for job in root.jobs.iterdir()}
-    checkpoint_archive.delete_old(root.checkpoints, used, kept_s)
+    checkpoint_archive.delete_old(root.checkpoints, used, retention_s)
 
 
 class WrongDigest(Exception):  # noqa: N818
-    """The bytes do not match the digest."""
+    """A file's contents do not match its digest."""
 
 
 class InputFiles:
-    """The input files of jobs, named by their sha256."""
+    """The cache of job input files, which are named by SHA-256 digest."""
 
     def __init__(self, root: HostDir) -> None:
         self._root = root
 
     def do_have(self, digest: str) -> dict[str, Any]:
-        """Whether a file is complete here, and the size of an incomplete one."""
+        """Report whether the host has the complete file, and the size of any partial upload."""
         path = self._root.file(digest)
         if path.is_file():
             os.utime(path)
@@ -150,7 +152,7 @@ class InputFiles:
         return {}
 
     def do_verify(self, digest: str, size: int) -> dict[str, Any]:
-        """Complete a file after all its pieces have arrived; delete it when its digest is wrong."""
+        """Finalize an upload after all chunks have arrived. Delete the file if its digest does not match."""
         path = self._root.file(digest)
         partial = path.with_suffix(".partial")
         if path.is_file():
@@ -158,29 +160,31 @@ class InputFiles:
         os.truncate(partial, size)
         if sha256(partial) != digest:
             partial.unlink()
-            raise WrongDigest(f"the file {digest} arrived with other bytes")
+            raise WrongDigest(f"the uploaded file does not match its digest {digest}")
         partial.chmod(0o444)
         partial.replace(path)
         return {}
 
-    def tidy(self, most_bytes: int, partial_s: float) -> int:
-        """Delete unused files, the least recently used first, and old incomplete ones; returns the remaining bytes."""
-        found, now = [], time.time()
+    def tidy(self, max_bytes: int, max_partial_age_s: float) -> int:
+        """Evict unused files in LRU order, and delete stale partial uploads. Return the bytes that remain in use."""
+        entries, now = [], time.time()
         with contextlib.suppress(FileNotFoundError):
             for path in self._root.files.iterdir():
-                about = path.stat()
-                found.append((about.st_mtime, about.st_size, about.st_nlink, path))
-        total = sum(size for _, size, _, _ in found)
-        for used, size, links, path in sorted(found):
-            if links == 1 and (total > most_bytes or (path.suffix == ".partial" and now - used > partial_s)):
+                status = path.stat()
+                entries.append((status.st_mtime, status.st_size, status.st_nlink, path))
+        total = sum(size for _, size, _, _ in entries)
+        for last_used, size, links, path in sorted(entries):
+            if links == 1 and (
+                total > max_bytes or (path.suffix == ".partial" and now - last_used > max_partial_age_s)
+            ):
                 path.unlink()
                 total -= size
         return total
 
 
 def sha256(path: Path) -> str:
-    made = hashlib.sha256()
+    hasher = hashlib.sha256()
     with path.open("rb") as file:
         while chunk := file.read(1024 * 1024):
-            made.update(chunk)
-    return made.hexdigest()
+            hasher.update(chunk)
+    return hasher.hexdigest()

@@ -1,6 +1,7 @@
-"""What goes over a connection: frames of two lengths (big-endian, 4 bytes each), a JSON object and bytes.
+"""The wire format between a gateway and an SSH host.
 
-A request has `id` and `op`; its answer has the `id`, and `error` with `text` when it failed.
+A frame consists of two 4-byte big-endian lengths, a JSON header and a binary body. A request header has `id` and `op`.
+The response has the same `id`, plus `error` and `text` if the request failed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ MAX_BODY_BYTES = 1024 * 1024
 
 
 def read_frame(stream: BinaryIO) -> tuple[dict[str, Any], bytes] | None:
-    """The next frame, None at the end of the stream."""
+    """Read the next frame. Return None at the end of the stream or if the frame is too large."""
     lengths = stream.read(LENGTHS.size)
     if len(lengths) < LENGTHS.size:
         return None

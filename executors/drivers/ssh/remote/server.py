@@ -1,4 +1,4 @@
-"""The request loop of one connection, on standard input and output."""
+"""Serves the requests of one SSH connection over standard input and output."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from executors.process import control as process_control
 from executors.process import shim
 from executors.storage.file_copies import NotInstalled
 
-#: the program ends after this time without a request, since a connection can be lost without notice
+#: The server exits after this long without a request, because a connection can drop silently.
 IDLE_S = 120
-#: requests that may take minutes, and how many of them run at a time
+#: Requests that may take minutes, and the number of threads that run them.
 SLOW = ("populate", "pack", "snapshot", "drop", "ask", "hash", "verify", "tidy")
 SLOW_THREADS = 4
 THREADS = 16
-#: exceptions whose names are sent to the node
+#: Exceptions that are reported to the gateway node by name.
 NAMED = (Superseded, WrongDigest, NotInstalled, process_control.ResultCommandError)
 FAILURES = (OSError, ValueError, TypeError, AttributeError, LookupError, EOFError, BadCheckpoint, *NAMED)
 
 
 class HostServer:
-    """Answers requests: `do_NAME` of this class, `InputFiles` or `Jobs` answers the request NAME, on a thread."""
+    """Runs each request NAME on a thread, using the `do_NAME` method of this class, `InputFiles` or `Jobs`."""
 
     def __init__(self, root: str, out: BinaryIO) -> None:
         self.root = HostDir(root)
@@ -46,36 +46,40 @@ class HostServer:
         self._writing = threading.Lock()
 
     def serve(self, stream: BinaryIO) -> None:
-        """Runs until the stream ends. Polls have a thread of their own, since leases depend on them."""
-        looks, slow, rest = ThreadPoolExecutor(1), ThreadPoolExecutor(SLOW_THREADS), ThreadPoolExecutor(THREADS)
-        with looks, slow, rest:
+        """Serve requests until the stream closes. Polls have a dedicated thread, because they renew the leases."""
+        poll_pool, slow_pool, default_pool = (
+            ThreadPoolExecutor(1),
+            ThreadPoolExecutor(SLOW_THREADS),
+            ThreadPoolExecutor(THREADS),
+        )
+        with poll_pool, slow_pool, default_pool:
             while True:
                 signal.alarm(IDLE_S)
                 request = read_frame(stream)
                 if request is None:
                     return
                 op = request[0].get("op")
-                threads = looks if op == "poll" else slow if op in SLOW else rest
-                threads.submit(self._answer, *request)
+                pool = poll_pool if op == "poll" else slow_pool if op in SLOW else default_pool
+                pool.submit(self._answer, *request)
 
     def _answer(self, request: dict[str, Any], body: bytes) -> None:
-        number, made = request.pop("id"), b""
+        request_id, response_body = request.pop("id"), b""
         try:
             if body:
                 request["body"] = body
-            answer = self._answers[f"do_{request.pop('op')}"](**request)
-            answer, made = answer if isinstance(answer, tuple) else (answer, b"")
+            response = self._answers[f"do_{request.pop('op')}"](**request)
+            response, response_body = response if isinstance(response, tuple) else (response, b"")
         except FAILURES as error:
-            other = "ValueError" if isinstance(error, ValueError) else "OSError"
-            kind = type(error).__name__ if isinstance(error, NAMED) else other
-            answer = {"error": kind, "text": str(error)}
+            generic_kind = "ValueError" if isinstance(error, ValueError) else "OSError"
+            kind = type(error).__name__ if isinstance(error, NAMED) else generic_kind
+            response = {"error": kind, "text": str(error)}
         with self._writing:
-            self._out.write(frame({"id": number, **answer}, made))
+            self._out.write(frame({"id": request_id, **response}, response_body))
             self._out.flush()
 
     def do_hello(self) -> dict[str, Any]:
         ram = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        secret = ("SSH_", "RINGRIFT_")
+        hidden_prefixes = ("SSH_", "RINGRIFT_")
         return {
             "boot_id": self._boot_id,
             "boot_s": shim.boot_s(),
@@ -87,18 +91,18 @@ class HostServer:
             "cores": cgroups.usable_cores(),
             "ram_bytes": cgroups.usable_memory(ram),
             "disk": self.root.disk(),
-            "environ": {k: v for k, v in os.environ.items() if not k.startswith(secret)},
+            "environ": {k: v for k, v in os.environ.items() if not k.startswith(hidden_prefixes)},
             "gpus": self.do_gpus()["gpus"],
         }
 
     def do_gpus(self) -> dict[str, Any]:
-        """The output of nvidia-smi; empty where it is not installed.
+        """Return the output of nvidia-smi, which is empty if nvidia-smi is not installed.
 
-        Its exit code says nothing of them: a warning, such as of a broken infoROM, comes after a complete answer.
+        The exit code is ignored, because a warning (such as a corrupt infoROM) can follow a complete GPU list.
         """
         fields = "uuid,name,memory.total,memory.used,utilization.gpu,temperature.gpu,driver_version"
         try:
-            done = subprocess.run(
+            result = subprocess.run(
                 ["nvidia-smi", f"--query-gpu={fields}", "--format=csv,noheader,nounits"],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -106,28 +110,28 @@ class HostServer:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            return {"gpus": "nvidia-smi did not answer within 20 s"}
+            return {"gpus": "nvidia-smi did not respond within 20 s"}
         except OSError:
             return {"gpus": ""}
-        return {"gpus": done.stdout.decode("utf-8", "replace")}
+        return {"gpus": result.stdout.decode("utf-8", "replace")}
 
     def do_claim(self, incarnation: int, held: list[str] | None) -> dict[str, Any]:
-        """Become the only agent that starts jobs here, and delete all jobs but those in `held`, if given."""
+        """Take exclusive ownership of the host. If `held` is given, delete all jobs that are not in it."""
         self.root.claim(incarnation)
-        others = [] if held is None else [one for one in self.root.jobs.iterdir() if one.name not in held]
-        for folder in others:
+        stale_jobs = [] if held is None else [path for path in self.root.jobs.iterdir() if path.name not in held]
+        for folder in stale_jobs:
             self.jobs.do_drop(folder.name)
-        return {"dropped": len(others)}
+        return {"dropped": len(stale_jobs)}
 
     def do_tidy(self, files_bytes: int, checkpoints_s: float) -> dict[str, Any]:
-        """Delete unused inputs, the least recently used first, and old checkpoints."""
-        left = self.inputs.tidy(files_bytes, checkpoints_s)
+        """Evict unused inputs in LRU order, and delete old checkpoints."""
+        remaining_bytes = self.inputs.tidy(files_bytes, checkpoints_s)
         delete_old_checkpoints(self.root, checkpoints_s)
-        return {"files_bytes": left}
+        return {"files_bytes": remaining_bytes}
 
 
 def _boot_id() -> str:
-    """Identifies the present boot; empty if the machine does not run Linux."""
+    """Return the ID of the current boot, or an empty string if the machine does not run Linux."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
