@@ -1,4 +1,4 @@
-"""Tests of two players: create, result, status, list, cancel."""
+"""Routes that create, inspect and cancel A/B tests between two players, and record their results."""
 
 from __future__ import annotations
 
@@ -31,29 +31,32 @@ router = APIRouter(tags=["tests of two players"], route_class=ApiRoute)
 
 @router.post("/abtest/create", dependencies=[SUBMIT])
 async def create(call: CurrentCall, body: Body[NewAbTest]) -> AbTest:
-    """Start a test of two players.
+    """Start an A/B test between two players.
 
-    Both play both seats of each opening. The test runs beside others, and no promotion ends it.
+    Each player plays both sides of every opening. The A/B test runs in parallel with other evaluations and is not
+    stopped by a promotion.
 
-    The same test again changes nothing.
+    Repeating the same request has no effect.
     """
-    words = (body.model_a, body.model_b)
-    form = Format.FIXED if body.fixed else Format.SEQUENTIAL
-    more = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
-    command, _ = await start_plan(call, body, body.test_id, words, form, body.target_games, **more)
+    player_names = (body.model_a, body.model_b)
+    plan_format = Format.FIXED if body.fixed else Format.SEQUENTIAL
+    test_options = {"elo": body.elo, "error_milli": round(1_000 * (1 - body.confidence_threshold))}
+    command, _ = await start_plan(
+        call, body, body.test_id, player_names, plan_format, body.target_games, **test_options
+    )
     return _view(await read_plan(call, command.plan, tests=True))
 
 
-def _view(found: PlanRows) -> AbTest:
-    plan, spec, names = found.plan, found.plan.spec, found.names
-    record = Record(plan, found.results)
-    error = spec.error_milli / 1000
-    (meeting,) = read(plan, found.results).meetings
+def _view(plan_rows: PlanRows) -> AbTest:
+    plan, spec, names = plan_rows.plan, plan_rows.plan.spec, plan_rows.names
+    record = Record(plan, plan_rows.results)
+    error_rate = spec.error_milli / 1000
+    (meeting,) = read(plan, plan_rows.results).meetings
     a, b = spec.players
-    shown = difference(sample_of_test(record, TEST), error)
+    elo_difference = difference(sample_of_test(record, TEST), error_rate)
     won, drawn, lost = record.score(TEST, a, b)
     winner = plan.winner if plan.status is not PlanStatus.RUNNING else meeting.winner
-    said = f"{names[winner]} is stronger" if winner else ""
+    winner_message = f"{names[winner]} is stronger" if winner else ""
     return AbTest(
         test_id=spec.plan,
         config=spec.config,
@@ -61,18 +64,18 @@ def _view(found: PlanRows) -> AbTest:
         a=a,
         b=b,
         winner=winner,
-        verdict="; ".join(filter(None, (said, plan.reason or meeting.note))),
+        verdict="; ".join(filter(None, (winner_message, plan.reason or meeting.note))),
         games=meeting.games,
         target_games=spec.games,
         fixed=spec.format is Format.FIXED,
         wins_a=won,
         draws=drawn,
         wins_b=lost,
-        score=shown.score,
-        elo=shown.elo,
-        elo_low=shown.low,
-        elo_high=shown.high,
-        confidence=1 - error,
+        score=elo_difference.score,
+        elo=elo_difference.elo,
+        elo_low=elo_difference.low,
+        elo_high=elo_difference.high,
+        confidence=1 - error_rate,
         description=spec.note,
         names=names,
     )
@@ -80,39 +83,39 @@ def _view(found: PlanRows) -> AbTest:
 
 @router.get("/abtest/status", dependencies=[READ])
 async def status(call: CurrentCall, query: Query[AbTestQuery]) -> AbTest:
-    """What a test has come to.
+    """Get the status and results of an A/B test.
 
-    `elo` is how much stronger a is than b, from these games alone.
+    `elo` is the Elo advantage of player `a` over player `b`, computed only from the games of this A/B test.
     """
     return _view(await read_plan(call, query.test_id, query, tests=True))
 
 
 @router.get("/abtest/list", dependencies=[READ])
 async def listing(call: CurrentCall, query: Query[PlanFilter]) -> AbTestList:
-    """Tests of two players, newest first."""
+    """List A/B tests, newest first."""
     check_status(query.status, PlanStatus)
 
     def ask(state: State) -> tuple[list[PlanRows], str]:
         rows, after = page_of_plans(state, query, tests=True)
         return played(state, rows), after
 
-    found, after = await read_state(call, ask, query)
-    return AbTestList([_view(one) for one in found], after)
+    plans, after = await read_state(call, ask, query)
+    return AbTestList([_view(plan) for plan in plans], after)
 
 
 @router.post("/abtest/result", dependencies=[SUBMIT])
 async def result(call: CurrentCall, body: Body[AbTestGames]) -> Outcome:
-    """Count games of a test that were played elsewhere.
+    """Record A/B test games that were played outside the cluster.
 
-    Counted once by `game_id`, for the test and for the ratings.
+    The games count toward the A/B test and the ratings. Submissions are deduplicated by `game_id`.
     """
     return await record_games(call, body, body.test_id, ("model_a", "model_b"), tests=True)
 
 
 @router.post("/abtest/cancel", dependencies=[SUBMIT])
 async def cancel(call: CurrentCall, body: Body[AbTestCancel]) -> Outcome:
-    """End a test of two players.
+    """Cancel an A/B test.
 
-    What waits is taken out of the queue. Games that were counted stay in the ratings.
+    Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
     """
     return await cancel_plan(call, body.test_id, body.reason, tests=True)

@@ -1,4 +1,4 @@
-"""For operators: shut down, hand over leadership, drain, pause, and find jobs whose worker is silent."""
+"""Operator routes: shutdown, leadership transfer, draining, pausing, and finding jobs of unresponsive workers."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ router = APIRouter(tags=["admin"], route_class=ApiRoute)
 
 @router.get("/admin/health", dependencies=[READ])
 async def admin_health(call: CurrentCall) -> AdminHealth:
-    """This node's parts, one by one."""
+    """Get the health of each component of this node."""
     services = call.services
-    now = services.replica.status()
+    replica_status = services.replica.status()
     return AdminHealth(
         health=probes.liveness(services),
-        readiness=probes.readiness(now, services.process.closing()),
-        replica=now,
+        readiness=probes.readiness(replica_status, services.process.closing()),
+        replica=replica_status,
         agent=services.agent(),
         loops=dict(services.process.loops()),
         open_streams=services.load.streams,
@@ -64,50 +64,56 @@ async def admin_health(call: CurrentCall) -> AdminHealth:
 async def shutdown(call: CurrentCall, body: Body[Shutdown]) -> ForwardedResponse | ShuttingDown:
     """Stop a node.
 
-    Leadership is handed over first. Jobs are left running for adoption unless `stop_jobs` is set.
+    If the node is the leader, it transfers leadership first. Unless `stop_jobs` is set, its jobs keep running, and the
+    node reattaches to them when it starts again.
     """
     if is_other_node(call, body.node_id):
         return await post_to_node(call, body.node_id, "/admin/shutdown", body)
     status = call.services.replica.status()
-    node, leaves = status.node_id, "hands leadership over and leaves" if status.role == "leader" else "leaves"
+    node = status.node_id
+    action = "is transferring leadership and shutting down" if status.role == "leader" else "is shutting down"
     await record_act(call, "shutdown", node)
-    call.services.process.shutdown(ShutdownOrder(body.reason or "asked for over HTTP", body.stop_jobs))
-    jobs = "its jobs are stopped with their grace" if body.stop_jobs else "its jobs go on and are adopted"
-    return ShuttingDown(node, f"this node {leaves}; {jobs}")
+    call.services.process.shutdown(ShutdownOrder(body.reason or "requested over HTTP", body.stop_jobs))
+    jobs = (
+        "its jobs will be stopped with their grace period"
+        if body.stop_jobs
+        else "its jobs keep running and will be reattached when the node starts again"
+    )
+    return ShuttingDown(node, f"this node {action}; {jobs}")
 
 
 @router.post("/admin/restart", status_code=202, dependencies=[ADMIN], responses=refuses("unreachable"))
 async def restart(call: CurrentCall, body: Body[RestartOrder]) -> ForwardedResponse | ShuttingDown:
-    """Start a node's process anew.
+    """Restart a node's process.
 
-    It leaves in order and becomes a new process in its own place, with the release that is installed then.
+    The node shuts down gracefully and replaces itself with a new process, which runs the currently installed release.
     """
     if is_other_node(call, body.node_id):
         return await post_to_node(call, body.node_id, "/admin/restart", body)
     node = call.services.replica.status().node_id
     await record_act(call, "restart", node)
-    call.services.process.shutdown(ShutdownOrder(body.reason or "asked for over HTTP", stop_jobs=False, restart=True))
-    return ShuttingDown(node, "this node leaves and begins anew; its jobs go on and are adopted")
+    call.services.process.shutdown(ShutdownOrder(body.reason or "requested over HTTP", stop_jobs=False, restart=True))
+    return ShuttingDown(node, "this node is restarting; its jobs keep running and will be reattached")
 
 
 @router.post("/admin/election/start", dependencies=[ADMIN])
 async def transfer(call: CurrentCall, body: Body[Transfer]) -> Transferred:
-    """Hand leadership over.
+    """Transfer leadership to another voter.
 
-    A leadership transfer: the leader stops proposing, brings a voter up to date and lets it take over.
+    The leader stops proposing commands, waits for the target voter to catch up, and then lets that voter take over.
     """
     voters = call.services.replica.status().voters
     if body.target is not None and body.target not in voters:
-        raise Problem(Code.NOT_FOUND, f"{body.target} is not a voter; {', '.join(voters)} are")
+        raise Problem(Code.NOT_FOUND, f"{body.target} is not a voter; the voters are {', '.join(voters)}")
     await record_act(call, "leadership", body.target or "")
     return Transferred(await call.services.replica.transfer_leadership(body.target))
 
 
 @router.post("/admin/drain", dependencies=[ADMIN])
 async def drain(call: CurrentCall, body: Body[Drain]) -> Outcome:
-    """Take a node out of placement.
+    """Drain a node.
 
-    It gets no new work; what runs goes on, until the deadline when there is one.
+    No new work is scheduled on the node. Its running jobs continue until they finish or the optional deadline passes.
     """
     peer = body.node_id or call.services.replica.status().node_id
     deadline_ms = round(body.deadline_seconds * 1000)
@@ -117,17 +123,17 @@ async def drain(call: CurrentCall, body: Body[Drain]) -> Outcome:
 
 @router.post("/admin/undrain", dependencies=[ADMIN])
 async def undrain(call: CurrentCall, body: Body[Undrain]) -> Outcome:
-    """Put a node back into placement."""
+    """Resume scheduling work on a drained node."""
     peer = body.node_id or call.services.replica.status().node_id
     return await commit_once(call, DrainPeer(peer=peer, drain=False, reason=body.reason), body.request_id)
 
 
 @router.post("/admin/peers/remove", dependencies=[ADMIN])
 async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
-    """Forget a node.
+    """Remove a node from the cluster.
 
-    For nodes that are dead, or drained and silent; jobs they still hold are lost at once. A node that is not dead
-    and has the last copy of a file is refused unless `force` is set.
+    The node must be dead, or drained and unreachable. Any jobs still assigned to it are immediately marked as lost.
+    Unless `force` is set, the request is rejected if the node is not dead and stores the last copy of an artifact.
     """
     if not body.force:
         await read_state(call, partial(_protect_last_copies, node=body.node_id), View(consistency=Consistency.FRESH))
@@ -137,13 +143,13 @@ async def remove(call: CurrentCall, body: Body[Removal]) -> Outcome:
 def _protect_last_copies(state: State, node: str) -> None:
     """Raise Problem if removing a node would lose files that could still be copied."""
     peer = state.peers.get(node)
-    if peer is None or peer.status is PeerStatus.DEAD or not (rows := last_copies.on_node(state, node)):
+    if peer is None or peer.status is PeerStatus.DEAD or not (artifacts := last_copies.on_node(state, node)):
         return
-    files = last_copies.describe(last_copies.summarize(state, node, rows), last_copies.MAX_LISTED)
+    files = last_copies.describe(last_copies.summarize(state, node, artifacts), last_copies.MAX_LISTED)
     raise Problem(
         Code.ILLEGAL_TRANSITION,
-        f"{node} has the last copy of {files}; with the node running, `ringrift-node drain {node} --monitor` copies "
-        f"them; to give them up, stop the node and run `ringrift-node retire {node} --force`",
+        f"{node} has the last copy of {files}; to copy them to other nodes, run `ringrift-node drain {node} --monitor` "
+        f"while the node is running; to discard them, stop the node and run `ringrift-node retire {node} --force`",
     )
 
 
@@ -151,37 +157,44 @@ def _protect_last_copies(state: State, node: str) -> None:
 async def pause(call: CurrentCall, body: Body[Pause]) -> Outcome:
     """Pause or resume the cluster.
 
-    While it is paused nothing is placed or claimed; reports and reads go on.
+    While the cluster is paused, no work items are scheduled or claimed. Job reports and reads are still served.
     """
     return await commit(call, PauseCluster(paused=body.paused, reason=body.reason))
 
 
 @router.get("/admin/feature-level", dependencies=[READ])
 def feature_level(state: CurrentState, query: Query[View]) -> FeatureLevel:
-    """The feature level, and who is not ready for the next."""
+    """Get the cluster's feature level and the nodes that do not support the next level."""
     level = state.cluster.feature_level
-    behind = [
-        NotReady(row.peer, row.status, row.facts.release, row.facts.feature_level)
-        for row in nodes_below_level(state, level + 1)
+    outdated_nodes = [
+        NotReady(peer.peer, peer.status, peer.facts.release, peer.facts.feature_level)
+        for peer in nodes_below_level(state, level + 1)
     ]
-    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, behind)
+    return FeatureLevel(level, SUPPORTED_FEATURE_LEVEL, outdated_nodes)
 
 
 @router.post("/admin/feature-level", dependencies=[ADMIN])
 async def raise_level(call: CurrentCall, body: Body[Raise]) -> Outcome:
-    """Let newer commands be used.
+    """Raise the feature level to enable newer commands.
 
-    One step at a time, and never down again: nodes of an older release turn read-only at once.
+    The level can be raised by only one step at a time and cannot be lowered. Nodes whose release does not support the
+    new level become read-only immediately.
 
-    A level that this node's own release does not support is refused, since it would turn every node read-only.
+    A level that this node's release does not support is rejected, because it would make every node read-only.
     """
-    present = await read_state(call, lambda state: state.cluster.feature_level)
-    if body.level not in (present, present + 1):
-        text = f"the feature level is {present}, so the next one is {present + 1}, not {body.level}"
-        raise Problem(Code.INVALID, text)
+    current_level = await read_state(call, lambda state: state.cluster.feature_level)
+    if body.level not in (current_level, current_level + 1):
+        message = (
+            f"cannot set feature level {body.level}: "
+            f"the current level is {current_level} and the next is {current_level + 1}"
+        )
+        raise Problem(Code.INVALID, message)
     if body.level > SUPPORTED_FEATURE_LEVEL:
-        text = f"this node's release supports level {SUPPORTED_FEATURE_LEVEL}; install one of level {body.level} first"
-        raise Problem(Code.INVALID, text)
+        message = (
+            f"this node's release supports feature levels up to {SUPPORTED_FEATURE_LEVEL}; "
+            f"first install a release that supports level {body.level}"
+        )
+        raise Problem(Code.INVALID, message)
     return await commit(call, RaiseFeatureLevel(level=body.level))
 
 
@@ -190,48 +203,52 @@ MAX_STALE = 1_000
 
 class Silence(View, frozen=True, kw_only=True):
     silent_s: Annotated[
-        float, Meta(ge=0, le=10**7, description="Only workers of their own that said nothing for so many seconds.")
+        float,
+        Meta(ge=0, le=10**7, description="Only list external workers that have not reported for this many seconds."),
     ] = 30.0
 
 
 STALE = (
-    "nothing was reset: the item of a silent worker returns to the queue by itself when its lease ends; where you know "
-    "that the worker is dead, send the `reset` of its job"
+    "nothing was reset: the work item of an unresponsive worker is requeued automatically when its lease expires; "
+    "if you know that the worker is dead, send the request in the job's `reset` field to requeue the item now"
 )
 NONE_STALE = (
-    "no worker that holds an item is silent; POST /admin/jobs/reset-stale?silent_s=0 lists each item that a worker "
-    "of its own holds, with the request that frees it"
+    "all workers that hold work items are responsive; POST /admin/jobs/reset-stale?silent_s=0 lists every item "
+    "held by an external worker, with the request that releases it"
 )
 
 
 def _reset(job: Job) -> SavedRequest:
-    """What takes a job from a worker that is dead; no attempt is burnt."""
-    held: dict[str, str | int] = {"job": job.job, "fence": job.fence}
+    """Build the request that takes a job away from a dead worker without counting against `max_attempts`."""
+    job_fields: dict[str, str | int] = {"job": job.job, "fence": job.fence}
     if job.actual is Actual.RUNNING:
-        return SavedRequest("POST", "/work/fail", {**held, "error_class": "lost", "error": "its worker is dead"})
-    return SavedRequest("POST", "/work/release", {**held, "reason": "its worker is dead"})
+        return SavedRequest("POST", "/work/fail", {**job_fields, "error_class": "lost", "error": "its worker is dead"})
+    return SavedRequest("POST", "/work/release", {**job_fields, "reason": "its worker is dead"})
 
 
 def stale_jobs(state: State, silent_ms: float) -> list[StaleJob]:
-    """The jobs of silent workers, those that have been silent longest first."""
-    found = []
-    for peer, held in state.index.live_jobs.items():
-        row = state.peers.get(peer)
-        for name in held:
-            job = state.jobs[name]
-            left = lease_end_ms(job, state.peers) - state.now_ms
-            silent = job.lease_ms - left
-            status = row.status if row else "unknown"
-            if left <= 0 or (silent >= silent_ms if job.claim else status is not PeerStatus.ALIVE):
-                found.append(StaleJob(name, job.work, peer, status, left, silent, _reset(job)))
-    return sorted(found, key=lambda job: (-job.silent_ms, job.job))[:MAX_STALE]
+    """Return the jobs of unresponsive workers, longest unresponsive first."""
+    stale = []
+    for peer, job_ids in state.index.live_jobs.items():
+        peer_record = state.peers.get(peer)
+        for job_id in job_ids:
+            job = state.jobs[job_id]
+            lease_remaining_ms = lease_end_ms(job, state.peers) - state.now_ms
+            unresponsive_ms = job.lease_ms - lease_remaining_ms
+            status = peer_record.status if peer_record else "unknown"
+            if lease_remaining_ms <= 0 or (
+                unresponsive_ms >= silent_ms if job.claim else status is not PeerStatus.ALIVE
+            ):
+                stale.append(StaleJob(job_id, job.work, peer, status, lease_remaining_ms, unresponsive_ms, _reset(job)))
+    return sorted(stale, key=lambda job: (-job.silent_ms, job.job))[:MAX_STALE]
 
 
 @router.post("/admin/jobs/reset-stale", dependencies=[READ])
 def reset_stale(state: CurrentState, query: Query[Silence]) -> StaleJobs:
-    """What is stuck, and how to free it.
+    """List the jobs of unresponsive workers.
 
-    This changes nothing: leases do it. It lists the jobs of silent workers with the request that frees each now.
+    This request changes nothing, because the work items are requeued automatically when their leases expire. Each job
+    is listed with a request that releases it immediately.
     """
-    found = stale_jobs(state, 1000 * query.silent_s)
-    return StaleJobs(found, STALE if found else NONE_STALE)
+    jobs = stale_jobs(state, 1000 * query.silent_s)
+    return StaleJobs(jobs, STALE if jobs else NONE_STALE)

@@ -1,4 +1,4 @@
-"""Files by their sha256: what is known of them, their bytes, which node holds them, and which copies are missing."""
+"""Routes for artifacts, addressed by SHA-256 digest: metadata, downloads, uploads and replication status."""
 
 from __future__ import annotations
 
@@ -69,99 +69,106 @@ _NOTHING_MORE = re.compile(r"bytes \*/([0-9]{1,18})")
 
 @router.get("/artifacts", dependencies=[READ])
 def listing(state: CurrentState, query: Query[ArtifactFilter]) -> ArtifactList:
-    """Files, newest first."""
+    """List artifacts, newest first."""
 
-    def keep(row: Artifact) -> bool:
+    def keep(artifact: Artifact) -> bool:
         return (
-            query.kind in ("", row.kind)
-            and query.config in ("", row.config)
-            and (not query.peer or query.peer in row.holders)
+            query.kind in ("", artifact.kind)
+            and query.config in ("", artifact.config)
+            and (not query.peer or query.peer in artifact.holders)
         )
 
-    rows, after = page_of(state.artifacts, query, keep)
-    return ArtifactList(rows, len(state.artifacts), after)
+    artifacts, after = page_of(state.artifacts, query, keep)
+    return ArtifactList(artifacts, len(state.artifacts), after)
 
 
 def checked(digest: str) -> str:
     if not re.fullmatch(HEX, digest):
-        raise Problem(Code.INVALID, f"a digest is 64 lower-case hex digits, not {digest[:80]!r}")
+        raise Problem(Code.INVALID, f"invalid digest {digest[:80]!r}: expected 64 lower-case hex digits")
     return digest
 
 
 class FetchQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    bring: Annotated[bool, Meta(description="Let this node get the file from others if it lacks it.")] = False
+    bring: Annotated[bool, Meta(description="Fetch the artifact from other nodes if this node has no copy.")] = False
 
 
 @router.get("/artifacts/{digest}/info", dependencies=[READ])
 def info(state: CurrentState, digest: str, query: Query[View]) -> ArtifactView:
-    """What is known of a file."""
+    """Get an artifact's metadata and the nodes that store it."""
     checked(digest)
-    row = state.artifacts.get(digest)
-    if row is None:
-        raise Problem(Code.NOT_FOUND, f"no file {digest} is known")
-    return ArtifactView(row, availability.holders_of(state, row))
+    artifact = state.artifacts.get(digest)
+    if artifact is None:
+        raise Problem(Code.NOT_FOUND, f"unknown artifact {digest}")
+    return ArtifactView(artifact, availability.holders_of(state, artifact))
 
 
 @router.get(
     "/artifacts/{digest}",
     dependencies=[READ],
     responses=produces(
-        {"application/octet-stream": "The file; one `Range` and `If-Range` are honoured."},
+        {"application/octet-stream": "The artifact's contents. A single `Range` and `If-Range` are supported."},
         "range_not_satisfiable",
         "saturated",
         statuses=(200, 206),
     ),
 )
 async def fetch(call: CurrentCall, digest: str, query: Query[FetchQuery]) -> FileResponse:
-    """The bytes of a file that this node holds.
+    """Download an artifact from this node.
 
-    `HEAD` tells size and presence. The entity tag is the digest, so a part always fits the rest.
+    Use `HEAD` to check whether the node has the artifact and to get its size. The ETag is the digest, so byte ranges
+    from separate requests always belong to the same contents.
 
-    A node that sends enough answers 503 with `Retry-After`. Who sends the header `Ringrift-Spread: 1` is refused
-    as well while others hold the file and this node has sent its share of the copies. A node with access to an object
-    store that has the file gets it from there, and with `bring` also from other nodes, and answers 503 until it has it.
+    A node that has reached its transfer limit returns 503 with `Retry-After`. A request with the header
+    `Ringrift-Spread: 1` is also rejected if other nodes have the artifact and this node has already sent its share of
+    the copies.
 
-    Code of projects is for nodes: a token that may only read gets none.
+    If the node has no copy but can access an object store that has one, it fetches the artifact from the store. With
+    `bring`, it also fetches from other nodes. The node returns 503 until the fetch is complete.
+
+    Downloading project code requires a token with the `node` scope; a read-only token is not sufficient.
     """
     services = call.services
     state = services.replica.live_state()
-    file = state.artifacts.get(checked(digest)) if state is not None else None
-    if file is not None and file.kind == PROJECT:
+    artifact = state.artifacts.get(checked(digest)) if state is not None else None
+    if artifact is not None and artifact.kind == PROJECT:
         call.authorize(Scope.NODE)
     path = await asyncio.to_thread(services.files.blobs.touch, digest)
     if path is None:
-        item = await read_state(call, lambda state: queries.resolve(state, "", digest))
-        here = services.replica.status().node_id
-        can_bring = any(name == here for name, _ in item.store_nodes) or (query.bring and item.holders)
-        if can_bring and services.files.bring(digest):
-            raise Problem("saturated", f"{digest} is on its way to this node; come back in a moment")
-        known = ", ".join(address for _, address in item.holders or item.store_nodes) or "no live node holds it"
-        raise Problem(Code.NOT_FOUND, f"this node does not hold {digest}; ask: {known}")
+        locations = await read_state(call, lambda state: queries.resolve(state, "", digest))
+        own_node_id = services.replica.status().node_id
+        can_fetch = any(name == own_node_id for name, _ in locations.store_nodes) or (query.bring and locations.holders)
+        if can_fetch and services.files.bring(digest):
+            raise Problem("saturated", f"this node is still fetching artifact {digest}; retry shortly")
+        addresses = ", ".join(address for _, address in locations.holders or locations.store_nodes) or "no live node"
+        raise Problem(Code.NOT_FOUND, f"this node has no copy of artifact {digest}; available from: {addresses}")
     size = path.stat().st_size
     admit_range(call.scope["headers"], size, f"the file {digest}")
     headers = {"etag": f'"{digest}"', "cache-control": "private, max-age=31536000, immutable"}
     if call.scope["method"] == "HEAD":
         return FileResponse(path, media_type="application/octet-stream", headers=headers)
-    rules, others = _holders_beside(services, digest)
+    rules, other_holders = _holders_beside(services, digest)
     if not services.files.gate.admits(
-        digest, size, len(others), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
+        digest, size, len(other_holders), rules, spread=bool(call.header(SPREAD_HEADER.encode()))
     ):
-        raise Problem("saturated", f"this node sends enough; come back, or ask: {', '.join(others) or 'nobody else'}")
+        alternatives = (
+            f" or download from {', '.join(other_holders)}" if other_holders else " (no other live node has a copy)"
+        )
+        raise Problem("saturated", f"this node has reached its transfer limit; retry later{alternatives}")
     return Sent(path, digest, services.files.gate, headers)
 
 
 def _holders_beside(services: Services, digest: str) -> tuple[Artifacts, list[str]]:
-    """The rules for copies, and the addresses of the live nodes besides this one that hold a file."""
+    """Return the replication settings and the addresses of the other live nodes that store an artifact."""
     state = services.replica.live_state()
     if state is None:
         return Artifacts(), []
-    here = services.replica.status().node_id
+    own_node_id = services.replica.status().node_id
     holders = availability.holders_of(state, state.artifacts.get(digest))
-    return state.artifact_rules, [address for name, address in holders if name != here]
+    return state.artifact_rules, [address for name, address in holders if name != own_node_id]
 
 
 class Sent(FileResponse):
-    """A file on its way out, counted by the gate."""
+    """A file response that is rate-limited and tracked by the node's `UploadLimiter`."""
 
     chunk_size = 1024 * 1024
 
@@ -171,32 +178,40 @@ class Sent(FileResponse):
         self._gate = gate
 
     async def __call__(self, scope: Scope_, receive: Receive, send: Send) -> None:
-        with self._gate.transfer(self._digest) as one:
+        with self._gate.transfer(self._digest) as transfer:
 
             async def counted(message: Message) -> None:
                 await self._gate.limiter.take(len(message.get("body", b"")))
                 await send(message)
-                one.sent_bytes += len(message.get("body", b""))
+                transfer.sent_bytes += len(message.get("body", b""))
 
             await super().__call__(scope, receive, counted)
 
 
 class UploadQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     kind: Annotated[
-        str, Meta(max_length=128, description="What a new file is: model, games, ... A copy of a known one needs none.")
+        str,
+        Meta(
+            max_length=128,
+            description="Kind of a new artifact, such as model or games. Not needed for a copy of a known artifact.",
+        ),
     ] = ""
-    config: Annotated[str, Meta(max_length=64, description="Its game config, when it has one.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Game config that the artifact belongs to, if any.")] = ""
     games: Annotated[
-        int, Meta(ge=0, le=MAX_COUNT, description="Of kind games: how many count for its config, as if played now.")
+        int,
+        Meta(ge=0, le=MAX_COUNT, description="For kind `games`: number of games to add to the config as newly played."),
     ] = 0
-    name: Annotated[str, Meta(max_length=256, description="Its file name, with games: programs go by its ending.")] = ""
+    name: Annotated[
+        str,
+        Meta(max_length=256, description="File name of a games artifact. Jobs infer the format from the extension."),
+    ] = ""
 
 
 @router.get("/artifacts/{digest}/upload", dependencies=[NODE])
 async def uploaded(call: CurrentCall, digest: str) -> Received:
-    """How much of an upload has arrived.
+    """Get the number of bytes received for an upload.
 
-    An upload goes on from there: `PUT` the rest with `Content-Range`.
+    To resume the upload from that offset, `PUT` the remaining bytes with `Content-Range`.
     """
     services = call.services
     if services.files.blobs.path(checked(digest)) is not None:
@@ -212,36 +227,36 @@ async def uploaded(call: CurrentCall, digest: str) -> Received:
     openapi_extra=consumes("application/octet-stream"),
 )
 async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> Stored | Received:
-    """Store a file on this node.
+    """Upload an artifact to this node.
 
-    The bytes are verified against the digest before the file is known to anybody.
+    The contents are verified against the digest before the artifact is registered.
 
-    A file may come in pieces with `Content-Range: bytes FIRST-LAST/SIZE`, in order: 202 says how much is here.
-    When all of it is, `Content-Range: bytes */SIZE` without a body asks for it to be verified.
-    Each caller's pieces are a file of their own.
+    To upload in chunks, send the chunks in order with `Content-Range: bytes FIRST-LAST/SIZE`. A 202 response reports
+    the number of bytes received so far. If all bytes have been received, send `Content-Range: bytes */SIZE` without a
+    body to request verification. Partial uploads from different clients are stored separately.
     """
     checked(digest)
     services = call.services
     if query.games:
         if query.kind != "games" or not query.config:
-            raise Problem(Code.INVALID, "games are counted of a file of kind games that names its config")
-        # Before gigabytes are taken for nothing.
-        for text in (await too_early(call, [AddGames(digest, 0, query.config, "node", query.games)])).values():
-            raise Problem(Code.INVALID, text)
+            raise Problem(Code.INVALID, "the `games` parameter requires `kind=games` and a `config`")
+        # Check the feature level first, to avoid receiving gigabytes that would then be rejected.
+        for message in (await too_early(call, [AddGames(digest, 0, query.config, "node", query.games)])).values():
+            raise Problem(Code.INVALID, message)
     if services.files.blobs.path(digest) is None:
         if _piece(call) and not query.kind and not _is_known(services, digest):
-            # Its sender may be ahead of this node; what it is must not be guessed.
-            raise Problem(Code.NOT_FOUND, f"no file {digest} is known here yet; come back, or say its kind")
-        held = await _receive(call, digest)
-        if held is not None:
+            # The sender's replica may be ahead of this node's, so do not guess the artifact's kind.
+            raise Problem(Code.NOT_FOUND, f"this node does not know artifact {digest} yet; retry later or set `kind`")
+        progress = await _receive(call, digest)
+        if progress is not None:
             call.status = 202
-            return held
+            return progress
     path = services.files.blobs.path(digest)
     if path is None:
-        raise Problem("unexpected", f"the store took {digest} and does not show it")
+        raise Problem("unexpected", f"artifact {digest} was stored but is missing from this node's artifact store")
     size = path.stat().st_size
     node = services.replica.status().node_id
-    # This node holds the file now and says so itself, whoever brought it.
+    # The node registers its copy under its own identity, regardless of who uploaded the artifact.
     call.caller = ANONYMOUS
     on_behalf.set("")
     if _is_known(services, digest) and not query.kind:
@@ -252,8 +267,8 @@ async def store(call: CurrentCall, digest: str, query: Query[UploadQuery]) -> St
         kind = query.kind or "file"
         command = RegisterArtifact(digest=digest, size_bytes=size, artifact_kind=kind, config=query.config, peer=node)
     outcome = await commit(call, command)
-    new = not isinstance(command, AddHolder) and bool(outcome.result)
-    return Stored(digest, size, new, outcome.index)
+    is_new = not isinstance(command, AddHolder) and bool(outcome.result)
+    return Stored(digest, size, is_new, outcome.index)
 
 
 def _is_known(services: Services, digest: str) -> bool:
@@ -262,20 +277,20 @@ def _is_known(services: Services, digest: str) -> bool:
 
 
 async def _receive(call: Call, digest: str) -> Received | None:
-    """Take the body into the store; an answer when it was a piece and more has to come. Raises Problem."""
-    piece = _piece(call)
+    """Write the request body to the store. Return the progress if more chunks are expected. Raises Problem."""
+    chunk_range = _piece(call)
     quota = call.services.limits.upload_bytes
-    announced = call.header(b"content-length")
-    total = piece[1] if piece else int(announced) if announced.isdigit() else 0
+    content_length = call.header(b"content-length")
+    total = chunk_range[1] if chunk_range else int(content_length) if content_length.isdigit() else 0
     if total > quota:
-        raise Problem("too_large", f"the file is {total} bytes; at most {quota} are taken")
+        raise Problem("too_large", f"the file is {total} bytes, which exceeds the upload limit of {quota} bytes")
     uploads = call.services.files.uploads
     try:
-        uploads.check_room(0 if piece else total)
-        if piece is None:
+        uploads.check_room(0 if chunk_range else total)
+        if chunk_range is None:
             await _receive_whole(call, digest, quota)
             return None
-        received, stored = await uploads.take(digest, _sender(call), piece[0], piece[1], _body(call))
+        received, stored = await uploads.take(digest, _sender(call), chunk_range[0], chunk_range[1], _body(call))
     except QuotaExceeded as error:
         raise Problem("no_room", str(error)) from None
     except UploadBusy as error:
@@ -290,16 +305,20 @@ async def _receive(call: Call, digest: str) -> Received | None:
 
 
 def _piece(call: Call) -> tuple[int, int] | None:
-    """(where the piece begins, size of the whole file), when the body is a piece."""
-    given = call.header(b"content-range")
-    if not given:
+    """Parse `Content-Range` into (chunk offset, total file size). Return None if the upload is not chunked."""
+    content_range = call.header(b"content-range")
+    if not content_range:
         return None
-    if whole := _NOTHING_MORE.fullmatch(given):
-        return int(whole[1]), int(whole[1])
-    match = _CONTENT_RANGE.fullmatch(given)
+    if size_only := _NOTHING_MORE.fullmatch(content_range):
+        return int(size_only[1]), int(size_only[1])
+    match = _CONTENT_RANGE.fullmatch(content_range)
     first, last, size = (int(part) for part in match.groups()) if match else (1, 0, 0)
     if not first <= last < size or str(last - first + 1) != call.header(b"content-length"):
-        raise Problem(Code.INVALID, "Content-Range is bytes FIRST-LAST/SIZE, or bytes */SIZE, and fits Content-Length")
+        raise Problem(
+            Code.INVALID,
+            "invalid Content-Range: expected `bytes FIRST-LAST/SIZE` with a range that matches Content-Length, "
+            "or `bytes */SIZE`",
+        )
     return first, size
 
 
@@ -318,7 +337,7 @@ async def _body(call: Call) -> AsyncIterator[bytes]:
 
 
 async def _receive_whole(call: Call, digest: str, quota: int) -> None:
-    """Write the body into the store by pieces. Raises TooLarge and WrongDigest."""
+    """Stream a complete file from the request body to the store. Raises FileTooLarge or WrongDigest."""
     writer = await asyncio.to_thread(call.services.files.blobs.writer, quota)
     try:
         await write_all(_body(call), writer.write, asyncio.to_thread)
@@ -330,15 +349,16 @@ async def _receive_whole(call: Call, digest: str, quota: int) -> None:
 
 sync_router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
-#: rows of the plan in one answer
+#: Maximum number of artifacts covered by one `/sync/status` response.
 ROWS = 1_000
 
 
 @sync_router.get("/manifest", dependencies=[READ])
 def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
-    """What each node holds, by kind and config.
+    """Summarize the artifacts on each node by kind and config.
 
-    Nodes, and object stores with names that begin with `store:`. Read from kept counters, never by a scan.
+    The list includes object stores, whose names start with `store:`. The totals come from counters, so no scan is
+    needed.
     """
     nodes, after = artifact_registry.manifests(state, query.after, query.limit)
     return ManifestList(nodes, len(state.artifacts), after)
@@ -346,12 +366,14 @@ def cluster_manifest(state: CurrentState, query: Query[Cursor]) -> ManifestList:
 
 async def files_of(call: Call, name: str, query: Cursor) -> NodeFiles:
     def ask(state: State) -> NodeFiles:
-        own = call.services.replica.status().node_id
-        if name != own and name not in state.peers and name not in state.index.held:
-            raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and nobody of that name holds a file")
-        rows, after = page_of(state.artifacts, query, lambda row: name in row.holders)
+        own_node_id = call.services.replica.status().node_id
+        if name != own_node_id and name not in state.peers and name not in state.index.held:
+            raise Problem(Code.NOT_FOUND, f"no node {name!r} is known, and no artifacts are stored under that name")
+        artifacts, after = page_of(state.artifacts, query, lambda artifact: name in artifact.holders)
         return NodeFiles(
-            artifact_registry.manifest_of(state, name), [artifact_registry.file_of(row, name) for row in rows], after
+            artifact_registry.manifest_of(state, name),
+            [artifact_registry.file_of(artifact, name) for artifact in artifacts],
+            after,
         )
 
     return await read_state(call, ask, query)
@@ -359,15 +381,15 @@ async def files_of(call: Call, name: str, query: Cursor) -> NodeFiles:
 
 @sync_router.get("/data_manifest", dependencies=[READ])
 async def own_files(call: CurrentCall, query: Query[Cursor]) -> NodeFiles:
-    """The files that this node holds."""
+    """List the artifacts on this node."""
     return await files_of(call, call.services.replica.status().node_id, query)
 
 
 @sync_router.get("/manifest/{peer_id:any}", dependencies=[READ])
 async def node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> NodeFiles:
-    """The files that one node holds.
+    """List the artifacts on a node or in an object store.
 
-    Also those of an object store, by its name `store:...`.
+    Specify an object store by its name, `store:...`.
     """
     return await files_of(call, peer_id, query)
 
@@ -375,16 +397,21 @@ async def node_files(call: CurrentCall, peer_id: str, query: Query[Cursor]) -> N
 def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | None) -> SyncStatus:
     missing = [
         MissingCopy(
-            c.digest, c.kind, c.size_bytes, c.target, c.via, tuple(name for name, _ in (*c.sources, *c.store_nodes))
+            planned.digest,
+            planned.kind,
+            planned.size_bytes,
+            planned.target,
+            planned.via,
+            tuple(name for name, _ in (*planned.sources, *planned.store_nodes)),
         )
-        for c in plan.copies
+        for planned in plan.copies
     ]
     return SyncStatus(
         state="LOST" if plan.lost else "SYNCING" if missing else "SYNCED",
         missing=missing,
         missing_bytes=sum(copy.size_bytes for copy in missing),
         lost=plan.lost,
-        doubted=[DoubtedCopy(d, state.artifacts[d].doubted) for d in sorted(state.index.doubted)[:ROWS]],
+        doubted=[DoubtedCopy(digest, state.artifacts[digest].doubted) for digest in sorted(state.index.doubted)[:ROWS]],
         storage_nodes=[
             Room(name, state.index.held_bytes(name), peer.facts.store_bytes)
             for name, peer in sorted(replication.storage_nodes(state).items())
@@ -401,25 +428,26 @@ def _status(state: State, plan: CopyPlan, node_id: str, node: StorageStatus | No
 
 @sync_router.get("/sync/status", dependencies=[READ])
 async def status(call: CurrentCall, query: Query[PlanPage]) -> SyncStatus:
-    """Which copies are missing where.
+    """Get the artifact replication status.
 
-    Each node carries out its own part of this plan, which follows from the rows alone. Each answer is about the
-    next 1,000 files; `node` is what this node does at the moment.
+    The response lists the missing copies and their target nodes. This plan is derived only from the cluster state, and
+    each node performs its own part. Each page covers up to 1,000 artifacts. `node` describes this node's current
+    activity.
     """
     services = call.services
-    node_id, own = services.replica.status().node_id, services.files.storage()
+    node_id, storage_status = services.replica.status().node_id, services.files.storage()
 
     def ask(state: State) -> SyncStatus:
-        return _status(state, replication.plan_copies(state, query.after, ROWS), node_id, own)
+        return _status(state, replication.plan_copies(state, query.after, ROWS), node_id, storage_status)
 
     return await read_state(call, ask, query)
 
 
 @sync_router.post("/admin/sync/trigger", dependencies=[ADMIN])
 async def trigger(call: CurrentCall, body: Body[Sync]) -> Outcome:
-    """Have every node look at its files now.
+    """Make every node synchronize its artifacts now.
 
-    Every node lists its directory, forgets who did not answer, and copies and sends what is missing at once. The
-    result is how often that was asked for.
+    Each node rescans its artifact directory, clears its record of unresponsive nodes, and immediately transfers missing
+    copies. The result is the total number of synchronizations requested so far.
     """
     return await commit(call, RequestSync(reason=body.reason))

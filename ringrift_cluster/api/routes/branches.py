@@ -1,4 +1,4 @@
-"""Branches: ways of learning beside a config, how they compare, and taking one over."""
+"""Routes for experiment branches, which fork a game config to try different training settings."""
 
 from __future__ import annotations
 
@@ -53,67 +53,68 @@ NOW = View(consistency=Consistency.LINEARIZABLE)
 
 @router.get("/branches", dependencies=[READ])
 async def listing(call: CurrentCall, query: Query[BranchFilter]) -> BranchList:
-    """Ways of learning beside a config, newest first.
+    """List experiment branches, newest first.
 
-    How each differs, what its runs have used, and whether it learns better at equal machine time.
+    Each entry shows how the branch differs from its parent config, the resources that its runs have used, and whether
+    it learns better in the same machine time.
     """
 
     def ask(state: State) -> tuple[list[RunGroup], str]:
         def wanted(group: RunGroup) -> bool:
-            configs = ("", group.parent, *(row.branch for row in group.runs))
+            configs = ("", group.parent, *(run.branch for run in group.runs))
             return query.config in configs and query.name in ("", *_names(group))
 
         return page_of(groups_of(state.branches.values()), query, wanted)
 
     groups, after = await read_state(call, ask, query)
     parents = sorted({group.parent for group in groups})
-    families = {one.parent: one for one in await read_each(call, lambda _: parents, family_of, query)}
+    families = {entry.parent: entry for entry in await read_each(call, lambda _: parents, family_of, query)}
     pools = {parent: call.services.ratings.pool(family.table) for parent, family in families.items()}
-    views = [await asyncio.to_thread(_view, families[one.parent], one, pools[one.parent]) for one in groups]
+    views = [await asyncio.to_thread(_view, families[entry.parent], entry, pools[entry.parent]) for entry in groups]
     return BranchList(views, after)
 
 
 def _names(group: RunGroup) -> list[str]:
-    """What people may call a group: by itself, or by one of its runs."""
-    runs = [row.branch for row in group.runs]
+    """Return the names by which users can refer to a run group: the group's name and the names of its runs."""
+    runs = [run.branch for run in group.runs]
     return [group.name, *runs, *(name.removeprefix(f"{group.parent}.") for name in runs)]
 
 
 def _view(family: Family, group: RunGroup, pool: Pool) -> BranchView:
-    running = any(row.status is BranchStatus.RUNNING for row in group.runs)
+    running = any(run.status is BranchStatus.RUNNING for run in group.runs)
     population = family.populations.get(group.name)
     if population is not None:
-        # Members learn from each other, so they are no runs of one way of learning.
-        found = []
-        taken = any(row.taken_over is not None for row in group.runs)
-        after = population_history.what_next(population, running=running, taken_over=taken)
+        # Population members learn from each other, so they cannot be compared as independent runs.
+        comparisons = []
+        taken_over = any(run.taken_over is not None for run in group.runs)
+        next_step = population_history.what_next(population, running=running, taken_over=taken_over)
     else:
-        found = readings(family, group, pool)
-        after = what_next(family, group, found)
+        comparisons = readings(family, group, pool)
+        next_step = what_next(family, group, comparisons)
     return BranchView(
         parent=group.parent,
         name=group.name,
         running=running,
-        runs=[_run(family, row) for row in group.runs],
-        readings=[answer_from(BranchReading, one, one.comparison) for one in found],
-        next=after,
+        runs=[_run(family, run) for run in group.runs],
+        readings=[answer_from(BranchReading, reading, reading.comparison) for reading in comparisons],
+        next=next_step,
         population=population_history.history(population) if population is not None else None,
     )
 
 
-def _run(family: Family, row: Branch) -> BranchRun:
-    standing, spec = family.standings[row.branch], row.spec
+def _run(family: Family, branch: Branch) -> BranchRun:
+    standing, spec = family.standings[branch.branch], branch.spec
     champion = family.table.models.get(standing.champion)
     return answer_from(
         BranchRun,
-        row,
+        branch,
         spec,
-        status=str(row.status),
-        reason=row.reason or family.troubles.get(row.branch, ""),
-        differences=family.differences[row.branch],
-        gpu_hours=(standing.spent.machine_ms - row.start.machine_ms) / HOUR_MS,
+        status=str(branch.status),
+        reason=branch.reason or family.troubles.get(branch.branch, ""),
+        differences=family.differences[branch.branch],
+        gpu_hours=(standing.spent.machine_ms - branch.start.machine_ms) / HOUR_MS,
         promised_gpu_hours=spec.machine_ms / HOUR_MS,
-        start_gpu_hours=row.start.machine_ms / HOUR_MS,
+        start_gpu_hours=branch.start.machine_ms / HOUR_MS,
         games=standing.games,
         champion=standing.champion,
         generation=champion.generation if champion is not None else -1,
@@ -122,17 +123,18 @@ def _run(family: Family, row: Branch) -> BranchRun:
 
 @router.post("/branches/start", dependencies=[ADMIN])
 async def start(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
-    """Have a config learn in another way beside itself.
+    """Start an experiment branch of a game config.
 
-    It starts with the champion and the games of its parent, or anew where its nets are others. Several runs, and other
-    nets, get as many control runs without changes. The same branch again starts nothing.
+    The branch starts from the parent config's champion and games, or from scratch if it uses a different network
+    architecture. If there are several runs or the architecture differs, the same number of control runs with unchanged
+    settings is also started. Repeating the same request has no effect.
     """
     specs = await read_state(call, lambda state: specs_of(state, body), NOW)
     outcome = await commit(call, StartBranches(specs))
     running = await read_state(call, lambda state: _running(state, body.parent))
     return BranchesStarted(
-        branches=[one.branch for one in specs if not one.control],
-        controls=[one.branch for one in specs if one.control],
+        branches=[spec.branch for spec in specs if not spec.control],
+        controls=[spec.branch for spec in specs if spec.control],
         gpu_hours=body.gpu_hours,
         sharing=running,
         repeat="repeat" in outcome.result,
@@ -142,16 +144,17 @@ async def start(call: CurrentCall, body: Body[BranchStart]) -> BranchesStarted:
 
 @router.post("/branches/population", dependencies=[ADMIN])
 async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> PopulationStarted:
-    """Have branches learn from each other's games, and weak ones go on from the strongest.
+    """Start population-based training (PBT) for a game config.
 
-    They begin all over the ranges of `vary`. Twenty times their champions meet; when the weakest is clearly weaker than
-    the strongest, it goes on from that one's champion, with settings a step from its own.
+    The members are branches that train on each other's games. Their initial settings are spread over the ranges in
+    `vary`. The members' champions play each other in 20 rounds. If the weakest member is clearly weaker than the
+    strongest, it continues from the strongest member's champion, with a perturbed copy of that member's settings.
     """
-    wanted = await read_state(call, lambda state: population_of(state, body), NOW)
-    outcome = await commit(call, wanted)
+    command = await read_state(call, lambda state: population_of(state, body), NOW)
+    outcome = await commit(call, command)
     return PopulationStarted(
-        population=wanted.population,
-        members={one.branch: population_history.varying(wanted.vary, one.changes) for one in wanted.members},
+        population=command.population,
+        members={member.branch: population_history.varying(command.vary, member.changes) for member in command.members},
         gpu_hours=body.gpu_hours,
         repeat="repeat" in outcome.result,
         index=outcome.index,
@@ -159,65 +162,78 @@ async def start_population(call: CurrentCall, body: Body[PopulationStart]) -> Po
 
 
 def _running(state: State, parent: str) -> int:
-    """How many configs learn the game of one."""
-    lines = (parent, *state.index.branches.get(parent, ()))
-    return sum(1 for key in lines if (config := state.config(key)) is not None and config.enabled)
+    """Count the enabled configs among a parent config and its branches."""
+    config_names = (parent, *state.index.branches.get(parent, ()))
+    return sum(1 for key in config_names if (config := state.config(key)) is not None and config.enabled)
 
 
 @router.post("/branches/end", dependencies=[ADMIN])
 async def end(call: CurrentCall, body: Body[BranchChange]) -> BranchesEnded:
-    """End a branch with its other runs and control runs, or one of these alone.
+    """Stop an experiment branch, including its control runs, or stop a single run.
 
-    What it has open is cancelled; its models and games stay.
+    Unfinished work items are cancelled. Models and games are kept.
     """
-    rows = await read_state(call, lambda state: _named(state, body), NOW)
-    running = [row.branch for row in rows if row.status is BranchStatus.RUNNING]
+    runs = await read_state(call, lambda state: _named(state, body), NOW)
+    running = [run.branch for run in runs if run.status is BranchStatus.RUNNING]
     if running:
-        outcomes = await commit_all(call, [EndBranch(one, str(BranchStatus.CANCELLED), body.reason) for one in running])
-        for refused in (one for one in outcomes.results if one.code):
-            raise Problem(refused.code, refused.detail)
+        outcomes = await commit_all(
+            call, [EndBranch(entry, str(BranchStatus.CANCELLED), body.reason) for entry in running]
+        )
+        for rejection in (entry for entry in outcomes.results if entry.code):
+            raise Problem(rejection.code, rejection.detail)
     return BranchesEnded(running, call.index or 0)
 
 
 def _named(state: State, body: BranchChange) -> list[Branch]:
-    """The runs of a group, or one run. Raises Problem."""
-    rows = state.index.branches.get(body.parent, {})
-    key = body.name if body.name in rows else f"{body.parent}.{body.name}"
-    found = [row for row in rows.values() if row.spec.group == body.name] or [row for row in (rows.get(key),) if row]
-    if not found:
-        known = [name.removeprefix(f"{body.parent}.") for name in reversed(rows)]
-        near = nearest(body.name, known) if known else "; `ringrift-node branch list` shows all"
-        raise Problem(Code.NOT_FOUND, f"{body.parent} has no branch {body.name!r}{near}")
-    return found
+    """Return all runs of the named group, or the single named run. Raises Problem if there is no match."""
+    branches = state.index.branches.get(body.parent, {})
+    key = body.name if body.name in branches else f"{body.parent}.{body.name}"
+    matches = [run for run in branches.values() if run.spec.group == body.name] or [
+        run for run in (branches.get(key),) if run
+    ]
+    if not matches:
+        known_names = [name.removeprefix(f"{body.parent}.") for name in reversed(branches)]
+        suggestion = (
+            nearest(body.name, known_names) if known_names else "; run `ringrift-node branch list` to list all branches"
+        )
+        raise Problem(Code.NOT_FOUND, f"{body.parent} has no branch {body.name!r}{suggestion}")
+    return matches
 
 
 @router.post("/branches/take-over", dependencies=[ADMIN])
 async def take_over(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
-    """Have the parent go on with the settings, version, champion and games of a branch."""
+    """Apply a branch's settings, code version, champion and games to its parent config."""
     return await _move(call, body, TakeOverBranch)
 
 
 @router.post("/branches/take-back", dependencies=[ADMIN])
 async def take_back(call: CurrentCall, body: Body[BranchChange]) -> BranchMoved:
-    """Give the parent back what it had before it took over a branch."""
+    """Undo a take-over, restoring the parent config to its state before the branch was applied."""
     return await _move(call, body, TakeBackBranch)
 
 
 def _one(state: State, body: BranchChange) -> str:
-    """The run that is meant: that of this name, else the strongest of a population or the first of the group."""
-    rows = _named(state, body)
+    """Return the name of the run that a take-over or take-back request refers to.
+
+    For a population, this is the member that was taken over or, if there is none, the strongest member. Otherwise, it
+    is the run with the requested name or the first run of the group.
+    """
+    runs = _named(state, body)
     population = state.populations.get(f"{body.parent}.{body.name}")
     if population is not None:
-        taken = next((row.branch for row in rows if row.taken_over is not None), "")
-        if strongest := taken or population_history.history(population).strongest:
+        taken_over = next((run.branch for run in runs if run.taken_over is not None), "")
+        if strongest := taken_over or population_history.history(population).strongest:
             return strongest
-        raise Problem(Code.CONFLICT, f"the members of {body.name} have not met yet; name one, such as {body.name}-1")
-    return next((row.branch for row in rows if row.branch == f"{body.parent}.{body.name}"), rows[0].branch)
+        raise Problem(
+            Code.CONFLICT,
+            f"the members of {body.name} have not played each other yet; specify a member, such as {body.name}-1",
+        )
+    return next((run.branch for run in runs if run.branch == f"{body.parent}.{body.name}"), runs[0].branch)
 
 
-async def _move(call: Call, body: BranchChange, order: type[TakeOverBranch | TakeBackBranch]) -> BranchMoved:
+async def _move(call: Call, body: BranchChange, command_type: type[TakeOverBranch | TakeBackBranch]) -> BranchMoved:
     key = await read_state(call, lambda state: _one(state, body), NOW)
-    outcome = await commit(call, order(key, body.reason, call.caller.name))
-    # A repeat moves nothing.
-    moved, champion = outcome.result, outcome.result.get("champion", "")
-    return BranchMoved(key, champion, moved.get("previous", champion), moved.get("settings", []), outcome.index)
+    outcome = await commit(call, command_type(key, body.reason, call.caller.name))
+    # A repeated request changes nothing, so its result may omit these fields.
+    result, champion = outcome.result, outcome.result.get("champion", "")
+    return BranchMoved(key, champion, result.get("previous", champion), result.get("settings", []), outcome.index)

@@ -1,4 +1,4 @@
-"""What the machine time of the fleet costs, by config and node."""
+"""Route that reports the fleet's machine time and its cost, by config and node."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from statemachine.state import State
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
-#: jobs that are summed at a time
+#: Number of jobs processed in one read of the cluster state.
 CHUNK = 500
 
 
 @router.get("/costs", dependencies=[READ])
 async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
-    """Machine time and its cost.
+    """Get machine time and cost by config and node.
 
-    By config and node, of the jobs that ran in the last hours. A machine that idles costs nothing here. `elo` says what
-    it brought: how much stronger the champions have become.
+    The report covers jobs that ran in the last `hours` hours. Idle time is not included. `elo` is the rating that each
+    config's champion gained in that period.
     """
-    back_ms = round(query.hours * 3_600_000)
-    back_ms = min(back_ms, await read_state(call, lambda state: state.retention.work_ms, query))
-    since_ms = call.services.replica.status().clock_ms - back_ms
+    period_ms = round(query.hours * 3_600_000)
+    period_ms = min(period_ms, await read_state(call, lambda state: state.retention.work_ms, query))
+    since_ms = call.services.replica.status().clock_ms - period_ms
 
     def recent(state: State) -> list[list[str]]:
         names = [name for name, job in state.jobs.items() if not job.finished_at_ms or job.finished_at_ms > since_ms]
@@ -41,22 +41,26 @@ async def table(call: CurrentCall, query: Query[CostQuery]) -> CostTable:
         jobs = (job for name in names if (job := state.jobs.get(name)) is not None)
         return [(job.config, job.peer, costs.of_job(state, job, since_ms)) for job in jobs]
 
-    found: dict[tuple[str, str], list[Cost]] = {}
+    costs_by_key: dict[tuple[str, str], list[Cost]] = {}
     for chunk in await read_each(call, recent, spent, query):
         for config, node, cost in chunk:
-            found.setdefault((config, node), []).append(cost)
-    rows = [CostRow(*of, len(every), costs.total(every)) for of, every in found.items()]
+            costs_by_key.setdefault((config, node), []).append(cost)
+    rows = [CostRow(*key, len(job_costs), costs.total(job_costs)) for key, job_costs in costs_by_key.items()]
     rows.sort(key=lambda row: (-row.cost.cent_ms, -row.cost.machine_ms, row.config, row.node))
-    return CostTable(back_ms / 3_600_000, costs.total(row.cost for row in rows), rows, await _gained(call, since_ms))
+    return CostTable(period_ms / 3_600_000, costs.total(row.cost for row in rows), rows, await _gained(call, since_ms))
 
 
 async def _gained(call: Call, since_ms: int) -> dict[str, float]:
-    """By how much the champion of each config is stronger than its last one before a moment."""
-    gained = {}
-    for one in await read_each(call, lambda state: sorted(state.index.champions), table_of):
-        rated = {row.model: row for row in models_among(await call.services.ratings.of(one)) if row.anchored}
-        promoted = sorted((row.promoted_at_ms, row.digest) for row in one.models.values() if row.promoted_at_ms)
-        before = [digest for at_ms, digest in promoted if at_ms <= since_ms]
-        if before and promoted[-1][1] != before[-1] and {before[-1], promoted[-1][1]} <= rated.keys():
-            gained[one.config] = round(rated[promoted[-1][1]].elo - rated[before[-1]].elo, 1)
-    return gained
+    """Return, per config, the Elo gain of the latest champion over the champion at `since_ms`."""
+    gains = {}
+    for results in await read_each(call, lambda state: sorted(state.index.champions), table_of):
+        rated = {row.model: row for row in models_among(await call.services.ratings.of(results)) if row.anchored}
+        promoted = sorted((row.promoted_at_ms, row.digest) for row in results.models.values() if row.promoted_at_ms)
+        earlier_champions = [digest for at_ms, digest in promoted if at_ms <= since_ms]
+        if (
+            earlier_champions
+            and promoted[-1][1] != earlier_champions[-1]
+            and {earlier_champions[-1], promoted[-1][1]} <= rated.keys()
+        ):
+            gains[results.config] = round(rated[promoted[-1][1]].elo - rated[earlier_champions[-1]].elo, 1)
+    return gains

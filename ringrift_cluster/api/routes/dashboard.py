@@ -1,6 +1,6 @@
-"""The dashboard: a static page at `/` for browsers, and its files. It reads the rest of the API like any program.
+"""Routes that serve the dashboard, a static web page at `/` that uses the REST API like any other client.
 
-The files hold nothing of the cluster, so they need no token; the page sends its token with what it asks for.
+The static files contain no cluster data, so they require no token. The dashboard sends a token with its API requests.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ MEDIA_TYPES = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-#: scripts, styles and requests of this node alone; nothing within the text of the page runs
+#: Content Security Policy: allow scripts, styles and requests only from this node, and block inline scripts.
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -41,7 +41,7 @@ HEADERS = {
     "content-security-policy": POLICY,
     "x-content-type-options": "nosniff",
     "referrer-policy": "no-referrer",
-    # A newer release is seen at once; what has not changed is not sent again.
+    # Browsers revalidate on every load, so they see a new release immediately but do not download unchanged files.
     "cache-control": "no-cache",
     "vary": "accept, accept-encoding",
 }
@@ -57,33 +57,35 @@ class StaticFile:
 
 @cache
 def files() -> dict[str, StaticFile]:
-    """All files by name, read once."""
-    found = {}
+    """Return the dashboard's static files by name. The files are read from disk only once."""
+    static_files = {}
     for path in FILES.iterdir():
         if path.suffix in MEDIA_TYPES:
             plain = path.read_bytes()
-            packed = gzip.compress(plain, mtime=0)
-            # Weak: the packed form has the same one.
+            compressed = gzip.compress(plain, mtime=0)
+            # The ETag is weak because the compressed and uncompressed forms share it.
             etag = f'W/"{hashlib.sha256(plain).hexdigest()[:16]}"'
-            found[path.name] = StaticFile(MEDIA_TYPES[path.suffix], plain, packed, etag)
-    return found
+            static_files[path.name] = StaticFile(MEDIA_TYPES[path.suffix], plain, compressed, etag)
+    return static_files
 
 
 def static(call: Call, name: str) -> Response:
-    """One file, or 304 when the browser has it. Raises Problem."""
-    found = files().get(name)
-    if found is None:
+    """Return a static file, or 304 if the browser's cached copy is current. Raises Problem for an unknown file."""
+    static_file = files().get(name)
+    if static_file is None:
         raise Problem(Code.NOT_FOUND, f"the dashboard has no file {name!r}")
-    headers = {**HEADERS, "etag": found.etag}
-    if found.etag in call.header(b"if-none-match"):
+    headers = {**HEADERS, "etag": static_file.etag}
+    if static_file.etag in call.header(b"if-none-match"):
         return Response(status_code=304, headers=headers)
     if "gzip" in call.header(b"accept-encoding"):
-        return Response(found.packed, media_type=found.media_type, headers={**headers, "content-encoding": "gzip"})
-    return Response(found.plain, media_type=found.media_type, headers=headers)
+        return Response(
+            static_file.packed, media_type=static_file.media_type, headers={**headers, "content-encoding": "gzip"}
+        )
+    return Response(static_file.plain, media_type=static_file.media_type, headers=headers)
 
 
 class PageRoute(ApiRoute):
-    """Shows the dashboard to browsers, which ask for text/html; programs get what the route answers."""
+    """A route that serves the dashboard to clients that accept text/html, and its normal response to other clients."""
 
     async def answer(self, call: Call, send: Send) -> None:
         if re.search(r"\btext/html\b", call.header(b"accept")):
@@ -98,17 +100,17 @@ files_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
 
 @router.get("/", dependencies=[READ])
 async def banner(call: CurrentCall) -> Banner:
-    """Who answers here.
+    """Identify this node and its current leader.
 
-    A browser, which asks for `text/html`, gets the dashboard.
+    Clients that accept `text/html`, such as browsers, receive the dashboard instead.
     """
-    now = call.services.replica.status()
-    return Banner("ringrift-cluster", call.services.process.version, now.node_id, now.role, now.leader_id)
+    status = call.services.replica.status()
+    return Banner("ringrift-cluster", call.services.process.version, status.node_id, status.role, status.leader_id)
 
 
 @files_router.get("/dashboard")
 async def old_place(call: CurrentCall) -> RedirectResponse:
-    # Relative, for a proxy that serves the node under a path of its own.
+    # The redirect is relative so that it works behind a proxy that adds a path prefix.
     return RedirectResponse("./")
 
 

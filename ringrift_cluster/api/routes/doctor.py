@@ -1,4 +1,4 @@
-"""Examine a node on demand."""
+"""Route that runs diagnostic checks on a node."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ router = APIRouter(tags=["admin"], route_class=ApiRoute)
 
 @router.post("/admin/doctor", dependencies=[ADMIN], responses=refuses("unreachable", Code.NOT_FOUND))
 async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport | Response:
-    """Check a node: its interpreter, job start, GPUs, disk, clock and connections to the voters.
+    """Check a node's Python interpreter, job startup, GPUs, disk, clock and connections to the voters.
 
-    The status is 200 also when a check fails; see `healthy`. Testing torch can take minutes, during which the node
-    sends blank lines before the JSON document. An SSH host is examined by its gateway.
+    The response status is 200 even if a check fails; see the `healthy` field. Testing torch can take minutes, during
+    which the node sends blank lines before the JSON document. An SSH host is checked by its gateway node.
     """
     services = call.services
     node_id = body.node_id or services.replica.status().node_id
-    # Without a quorum the last known state is good enough: that is when the check is needed most.
+    # Use the last known state, so that the checks also work without a quorum, when they are needed most.
     state = services.replica.live_state()
     host = state.host(node_id) if state is not None else None
     examiner = host.gateway if host is not None else node_id
@@ -40,11 +40,11 @@ async def doctor(call: CurrentCall, body: Body[DoctorRequest]) -> DoctorReport |
             raise Problem(Code.NOT_FOUND, f"this node is not the gateway of {node_id!r}; try again in a moment")
         return await post_to_node(call, examiner, "/admin/doctor", body)
     if services.doctor is None:
-        raise Problem(Code.NOT_FOUND, "this node has no agent to examine")
+        raise Problem(Code.NOT_FOUND, "cannot run the checks: this node does not run an agent")
     examination = asyncio.ensure_future(services.doctor(node_id))
 
     async def pieces() -> AsyncGenerator[bytes, None]:
-        # Whitespace is valid before a JSON document, and keeps the read timeouts along the way from expiring.
+        # Whitespace is valid before a JSON document, and it prevents read timeouts in clients and proxies.
         while not (await asyncio.wait([examination], timeout=BEAT_S))[0]:
             yield b"\n"
         yield msgspec.json.encode(examination.result())

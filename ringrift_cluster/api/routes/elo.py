@@ -1,4 +1,4 @@
-"""Ratings of models and baselines, and the matches that they are told of."""
+"""Routes for the Elo ratings of models and baselines, and for recording and voiding matches."""
 
 from __future__ import annotations
 
@@ -22,48 +22,54 @@ router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
 @router.get("/elo/rankings", dependencies=[READ])
 async def table(call: CurrentCall, query: Query[RankingQuery]) -> RankingTable:
-    """Ratings, best first.
+    """List Elo ratings, highest first.
 
-    Bradley-Terry with pinned baselines; `stderr` comes from the Fisher information.
+    Ratings are fitted with a Bradley-Terry model in which the baselines have fixed ratings. `stderr` is derived from
+    the Fisher information.
     """
 
     tables = await read_each(call, lambda state: asked_configs(state, query.config), table_of, query)
-    return RankingTable({one.config: await call.services.ratings.of(one) for one in tables})
+    return RankingTable({results.config: await call.services.ratings.of(results) for results in tables})
 
 
 @router.get("/elo/history", dependencies=[READ])
 async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHistory:
-    """Ratings by generation.
+    """Get Elo ratings by model generation.
 
-    Each model as it plays most, rated as of today: later games correct the ratings of earlier generations.
+    Each model is rated with the search settings that it has played with most often. The ratings use all games to date,
+    so later games can change the ratings of earlier generations.
     """
 
-    found: dict[str, list[Generation]] = {}
-    for one in await read_each(call, lambda state: asked_configs(state, query.config), table_of, query):
-        fit = await call.services.ratings.fit(one)
-        rows = fit.champions if query.champions else fit.models
+    generations: dict[str, list[Generation]] = {}
+    for results in await read_each(call, lambda state: asked_configs(state, query.config), table_of, query):
+        fit = await call.services.ratings.fit(results)
+        rankings = fit.champions if query.champions else fit.models
         if query.model:
-            rows = [row for row in rows if row.model == query.model]
-        found[one.config] = [
+            rankings = [ranking for ranking in rankings if ranking.model == query.model]
+        generations[results.config] = [
             Generation(
-                generation=row.generation,
-                model=row.model,
-                status=row.status,
-                elo=row.elo,
-                stderr=row.stderr,
-                games=row.games,
-                anchored=row.anchored,
-                created_at_ms=one.models[row.model].created_at_ms,
-                promoted_at_ms=one.models[row.model].promoted_at_ms,
-                gpu_hours=(one.models[row.model].spent or Spent()).machine_ms / HOUR_MS,
+                generation=ranking.generation,
+                model=ranking.model,
+                status=ranking.status,
+                elo=ranking.elo,
+                stderr=ranking.stderr,
+                games=ranking.games,
+                anchored=ranking.anchored,
+                created_at_ms=results.models[ranking.model].created_at_ms,
+                promoted_at_ms=results.models[ranking.model].promoted_at_ms,
+                gpu_hours=(results.models[ranking.model].spent or Spent()).machine_ms / HOUR_MS,
             )
-            for row in _thinned(rows, query.most)
+            for ranking in _thinned(rankings, query.most)
         ]
-    return EloHistory(found)
+    return EloHistory(generations)
 
 
 def _thinned(rows: list[Ranking], most: int) -> list[Ranking]:
-    """All rows, or the newest half of so many and some of the earlier ones, the first among them."""
+    """Downsample `rows` to at most `max_rows` entries, where 0 means no limit.
+
+    Half of the result is the newest entries. The rest is evenly spaced over the earlier entries, starting with the
+    first.
+    """
     if not most or len(rows) <= most:
         return rows
     newest = max(most // 2, 1)
@@ -73,17 +79,17 @@ def _thinned(rows: list[Ranking], most: int) -> list[Ranking]:
 
 @router.post("/elo/match", dependencies=[SUBMIT])
 async def record(call: CurrentCall, body: Body[RecordMatch]) -> Outcome:
-    """Count a match.
+    """Record a match result.
 
-    Counted once by its match id; a repeat with the same content is answered like the first.
+    Results are deduplicated by match ID. A repeated request with the same content returns the original response.
     """
     return await commit(call, body)
 
 
 @router.post("/elo/void", dependencies=[ADMIN])
 async def void(call: CurrentCall, body: Body[Voiding]) -> Outcome:
-    """Take a match out of the ratings.
+    """Exclude a match from the ratings.
 
-    Exactly its games leave the sums. `result` is false when it was void already.
+    Only the games of this match are subtracted from the totals. `result` is false if the match was already voided.
     """
     return await commit(call, VoidMatch(match=body.match_id, reason=body.reason))

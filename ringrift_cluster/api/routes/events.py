@@ -1,7 +1,7 @@
-"""What happened, as a page or a stream of events, and the whole replicated state as JSON.
+"""Routes that list or stream cluster events, and that dump the replicated state as JSON.
 
-No event is buffered for a slow reader: a stream reads the next page when the last one has been sent. A reader that
-falls behind what the log keeps gets an `EventsLost` event with the range.
+Events are not buffered for slow clients: a stream reads the next page only after it has sent the previous one. A client
+that falls behind the retained events receives an `EventsLost` event with the range that it missed.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from statemachine.state import TOLD_LEVEL, State
 
 dump_router = APIRouter(tags=["state"], route_class=ApiRoute)
 
-#: rows encoded between two turns of the event loop
+#: Number of records encoded in one chunk of a state dump.
 SLICE = 256
-#: views taken until one falls on the position that the replica has published
+#: Maximum number of attempts to copy the state at the index for which the replica has published a digest.
 TRIES = 50
 
 Tables = dict[str, dict[str, Row]]
 
 
 class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
-    table: Annotated[str, Meta(max_length=32, description="One table; all of them when it is left out.")] = ""
+    table: Annotated[str, Meta(max_length=32, description="Name of the table to dump. Default: all tables.")] = ""
 
 
 @dump_router.get(
@@ -50,18 +50,19 @@ class DumpQuery(Struct, frozen=True, forbid_unknown_fields=True):
     dependencies=[READ, STREAM],
     responses=produces(
         {
-            "application/json": "`index`, `term`, `digest`, and `tables`: name to key to row. Two nodes at one index "
-            "show the same digest."
+            "application/json": "An object with `index`, `term`, `digest` and `tables`, which holds the records by "
+            "table name and key. Nodes at the same index report the same digest."
         }
     ),
 )
 async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
-    """All rows, or those of one table.
+    """Dump the cluster state, or one of its tables.
 
-    One consistent view; it is copied at one index and written out while the log goes on.
+    The dump is consistent: the state is copied at a single Raft log index and then streamed without blocking new
+    entries.
     """
     if query.table and query.table not in TABLES:
-        raise Problem(Code.NOT_FOUND, f"no table is called {query.table!r}; they are {', '.join(TABLES)}")
+        raise Problem(Code.NOT_FOUND, f"unknown table {query.table!r}; the tables are {', '.join(TABLES)}")
     index, tables, status = await _view(call.services, query.table)
     call.index = index
     return StreamingResponse(
@@ -70,12 +71,12 @@ async def dump(call: CurrentCall, query: Query[DumpQuery]) -> StreamingResponse:
 
 
 async def _view(services: Services, table: str) -> tuple[int, Tables, ReplicaStatus]:
-    """A copy of the tables together with the digest of the same position."""
+    """Return the log index, a copy of the tables, and the replica status with the state digest at that index."""
 
     def copy(state: State) -> Tables:
         tables: Tables = {name: dict(rows) for name, rows in state.tables.items() if table in ("", name)}
         if "tokens" in tables:
-            # Whoever may read is told who may do what, and nothing that a token could be known or forged by.
+            # Readers may see token permissions, but not the hashes, which could help to identify or forge a token.
             tables["tokens"] = {name: structs.replace(row, sha256="") for name, row in state.tokens.items()}
         return tables
 
@@ -84,13 +85,16 @@ async def _view(services: Services, table: str) -> tuple[int, Tables, ReplicaSta
         status = services.replica.status()
         if status.applied == read.index:
             return read.index, read.value, status
-        # An entry was applied between the view and its digest.
+        # An entry was applied between copying the tables and reading the digest.
         await asyncio.sleep(0.002)
-    raise Problem("stale", f"the log moved on during each of {TRIES} views; try again, or ask a quieter node")
+    raise Problem(
+        "stale",
+        f"the cluster state changed during each of {TRIES} attempts to copy it; retry, or use a less busy node",
+    )
 
 
 async def _written(index: int, tables: Tables, status: ReplicaStatus, exposure: str) -> AsyncIterator[bytes]:
-    head = {
+    header = {
         "cluster_id": status.cluster_id,
         "node_id": status.node_id,
         "index": index,
@@ -98,13 +102,13 @@ async def _written(index: int, tables: Tables, status: ReplicaStatus, exposure: 
         "digest": status.chain,
         "exposure": exposure,
     }
-    yield msgspec.json.encode(head)[:-1] + b',"tables":{'
+    yield msgspec.json.encode(header)[:-1] + b',"tables":{'
     for number, (name, rows) in enumerate(tables.items()):
         yield (b"," if number else b"") + msgspec.json.encode(name) + b":{"
         items = list(rows.items())
-        for at in range(0, len(items), SLICE):
-            part = msgspec.json.encode(dict(items[at : at + SLICE]))[1:-1]
-            yield (b"," if at else b"") + part
+        for offset in range(0, len(items), SLICE):
+            part = msgspec.json.encode(dict(items[offset : offset + SLICE]))[1:-1]
+            yield (b"," if offset else b"") + part
         yield b"}"
     yield b"}}\n"
 
@@ -113,16 +117,16 @@ router = APIRouter(tags=["events"], route_class=ApiRoute)
 
 NDJSON = "application/x-ndjson"
 SSE = "text/event-stream"
-#: events read at once
+#: Maximum number of events read from the state at a time.
 PAGE = 500
-#: a stream says that it is alive this often, and looks whether the node is leaving at least each second
+#: Interval between keepalive messages on a stream. A stream also checks for node shutdown at least once per second.
 KEEPALIVE_S = 15.0
-#: a busy log wakes a stream at most this often
+#: Minimum interval between polls for new events, which limits wakeups on a busy cluster.
 PAUSE_S = 0.05
 
 
 class EventPage(Struct, frozen=True):
-    """Events after a place, the place after them, and what says how many were lost between."""
+    """A page of events, the sequence number to resume from, and an `EventsLost` event if events were missed."""
 
     events: list[Event]
     seq: int
@@ -130,30 +134,34 @@ class EventPage(Struct, frozen=True):
 
 
 def page(state: State, since: int, *, from_first: bool = False) -> EventPage:
-    """The next events of the ring. `seq` is consecutive, so a hole at its start is a loss.
+    """Return the next page of retained events after sequence number `since`.
 
-    Who begins at 0 takes what there is, and is told of a loss only when the first event was asked for: `from_first`.
+    Sequence numbers are consecutive, so a gap before the first event means that events were lost. If `since` is 0, the
+    page starts at the oldest retained event, and a gap is reported only if `from_first` is set.
     """
-    last = state.cluster.event_seq
-    if since < 0 or since > last:
-        return EventPage([], last)
-    found = queries.events_after(state, since, PAGE)
-    first = found[0].seq if found else last + 1
+    last_seq = state.cluster.event_seq
+    if since < 0 or since > last_seq:
+        return EventPage([], last_seq)
+    page_events = queries.events_after(state, since, PAGE)
+    first_seq = page_events[0].seq if page_events else last_seq + 1
     lost = None
-    if (since or from_first) and first > since + 1:
-        gap = {"from": str(since + 1), "to": str(first - 1)}
-        lost = Event(first - 1, found[0].index if found else 0, state.now_ms, "EventsLost", "events", gap)
-    return EventPage(found, found[-1].seq if found else last, lost)
+    if (since or from_first) and first_seq > since + 1:
+        gap = {"from": str(since + 1), "to": str(first_seq - 1)}
+        lost = Event(
+            first_seq - 1, page_events[0].index if page_events else 0, state.now_ms, "EventsLost", "events", gap
+        )
+    return EventPage(page_events, page_events[-1].seq if page_events else last_seq, lost)
 
 
 def first_page(state: State, query: EventQuery, choice: Choice, since: int) -> EventPage:
-    """The events with which a stream begins.
+    """Return the first page of an event stream.
 
-    Raises Problem while events do not tell what the query looks at, and for a config that does not exist.
+    Raises Problem if the config does not exist, or if events at the current feature level lack the fields that the
+    query filters on.
     """
     if choice.needs_subject and state.cluster.feature_level < TOLD_LEVEL:
-        about = level_sentence(TOLD_LEVEL, state.cluster.feature_level)
-        raise Problem(Code.INVALID, f"choosing events by type of work or config {about}")
+        requirement = level_sentence(TOLD_LEVEL, state.cluster.feature_level)
+        raise Problem(Code.INVALID, f"filtering events by work type or config {requirement}")
     asked_configs(state, query.config)
     if since:
         return page(state, since)
@@ -181,36 +189,38 @@ def as_sse(event: Event) -> bytes:
     dependencies=[READ, STREAM],
     responses=produces(
         {
-            NDJSON: "One event a line, oldest first.",
-            SSE: "The same as server-sent events (`Accept: text/event-stream`), resumed by `Last-Event-ID`.",
+            NDJSON: "One event per line, oldest first.",
+            SSE: "Server-sent events, selected with `Accept: text/event-stream`. Resume with `Last-Event-ID`.",
         }
     ),
 )
 async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingResponse:
-    """What happened.
+    """List or stream cluster events.
 
-    Without `wait` and `follow`: what the ring holds. With `wait` alone: as soon as there is one event.
+    By default, the response contains the retained events. With `wait` but not `follow`, the request blocks until there
+    is at least one event.
 
-    With `follow`, or as server-sent events: everything as it happens. Resume with `since` (the last `seq`) or
-    `index` (of the last entry); events older than the ring are reported as one `EventsLost`.
+    With `follow`, or as server-sent events, new events are streamed as they occur. To resume a stream, set `since` to
+    the last `seq` received, or `index` to the last Raft log index received. Events that are no longer retained are
+    reported as a single `EventsLost` event.
     """
     services = call.services
     try:
-        choice = Choice(query)
+        event_filter = Choice(query)
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from error
     sse = SSE in call.header(b"accept")
     since = query.since
-    resumed = call.header(b"last-event-id")
-    if resumed:
-        if not resumed.isdecimal() or len(resumed) > 18:
-            raise Problem(Code.INVALID, f"the header Last-Event-ID is a number, not {resumed[:40]!r}")
-        since = int(resumed)
+    last_event_id = call.header(b"last-event-id")
+    if last_event_id:
+        if not last_event_id.isdecimal() or len(last_event_id) > 18:
+            raise Problem(Code.INVALID, f"invalid Last-Event-ID header {last_event_id[:40]!r}: expected a number")
+        since = int(last_event_id)
     follow = query.follow or sse
     length_s = query.wait or (services.limits.stream_s if follow else 0.0)
-    # The first page is read before the head of the answer is out, so that a failure is still a problem.
-    first = await services.replica.read(lambda state: first_page(state, query, choice, since))
-    stream = event_stream(services, choice, query.limit, first, follow=follow, length_s=length_s, sse=sse)
+    # Read the first page before sending the response headers, so that a failure can still return an error status.
+    first = await services.replica.read(lambda state: first_page(state, query, event_filter, since))
+    stream = event_stream(services, event_filter, query.limit, first, follow=follow, length_s=length_s, sse=sse)
     headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
     return StreamingResponse(stream, media_type=SSE if sse else NDJSON, headers=headers)
 
@@ -218,35 +228,36 @@ async def events(call: CurrentCall, query: Query[EventQuery]) -> StreamingRespon
 async def event_stream(
     services: Services, choice: Choice, left: int, read: Read[EventPage], *, follow: bool, length_s: float, sse: bool
 ) -> AsyncIterator[bytes]:
-    """The bytes of one stream of `left` events, a page of the ring at a time, beginning with the one that was read."""
+    """Yield up to `left` encoded events, one page at a time, starting with the page in `read`."""
     encode = as_sse if sse else as_line
     replica = services.replica
-    now = spoken = services.monotonic_s()
+    now = last_sent_s = services.monotonic_s()
     deadline = now + length_s
     while True:
-        found = read.value
-        chosen = list(islice(filter(choice, found.events), left))
+        event_page = read.value
+        chosen = list(islice(filter(choice, event_page.events), left))
         left -= len(chosen)
-        if found.lost is not None:
-            chosen.insert(0, found.lost)
+        if event_page.lost is not None:
+            chosen.insert(0, event_page.lost)
         if chosen:
-            spoken = now
+            last_sent_s = now
             yield b"".join(map(encode, chosen))
         if left <= 0 or services.process.closing():
             return
-        if len(found.events) < PAGE:
+        if len(event_page.events) < PAGE:
             if now >= deadline or (chosen and not follow):
                 return
-            if now - spoken >= KEEPALIVE_S:
-                spoken = now
+            if now - last_sent_s >= KEEPALIVE_S:
+                last_sent_s = now
                 yield b": alive\n\n" if sse else b"\n"
             await asyncio.sleep(PAUSE_S)
             await replica.wait_for(read.index + 1, min(1.0, max(deadline - now, PAUSE_S)))
-        after = found.seq
+        after = event_page.seq
         try:
             read = await replica.read(lambda state, after=after: page(state, after))  # type: ignore[misc]
         except ReplicaError as error:
-            # The head of the answer is out; the reader resumes elsewhere by its last seq.
+            # The response headers are already sent, so end the stream. The client can resume on another node from its
+            # last `seq`.
             if sse:
                 yield b": %b\n\n" % str(error).encode()
             return

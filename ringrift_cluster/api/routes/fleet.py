@@ -1,4 +1,4 @@
-"""Machines of the fleet: what the log knows of them, compared with the nodes that are up."""
+"""Routes for the fleet's machine inventory and for autoscaling recommendations."""
 
 from __future__ import annotations
 
@@ -20,48 +20,49 @@ router = APIRouter(tags=["fleet"], route_class=ApiRoute)
 
 @router.get("/fleet", dependencies=[READ])
 def listing(state: CurrentState, query: Query[View]) -> Fleet:
-    """All machines, and whether their nodes are up."""
+    """List all machines and whether their nodes are up."""
     return inventory.fleet(state)
 
 
 @router.post("/fleet/machines", dependencies=[ADMIN])
 async def change(call: CurrentCall, body: Body[MachineChanges]) -> Outcomes:
-    """Change what the log knows of machines.
+    """Add, update or remove machines in the inventory.
 
-    Each change is answered for itself. One that somebody else was faster with is refused with `conflict`.
+    Each change has its own result. A change is rejected with `conflict` if another client modified that machine first.
     """
     return await commit_all(
         call,
         [
             ChangeSetting(
-                name=f"{inventory.PREFIX}{one.name}",
-                value=settings_codec.encode(one.machine) if one.machine is not None else "",
-                expected_version=one.expected_version,
+                name=f"{inventory.PREFIX}{machine_change.name}",
+                value=settings_codec.encode(machine_change.machine) if machine_change.machine is not None else "",
+                expected_version=machine_change.expected_version,
                 by=body.by,
             )
-            for one in body.changes
+            for machine_change in body.changes
         ],
     )
 
 
 @router.get("/autoscale/recommendations", dependencies=[READ], responses=refuses("no_leader"))
 async def recommendations(call: CurrentCall) -> Recommendations:
-    """What autoscaling would do now.
+    """Get the actions that the autoscaler would take now.
 
-    Asked of the leader, which decides; also while autoscaling is off or dry.
+    Send this request to the leader, which makes the autoscaling decisions. It also works while autoscaling is disabled
+    or in dry-run mode.
     """
-    found = call.services.scaling()
-    if found is None:
+    decision = call.services.scaling()
+    if decision is None:
         status = call.services.replica.status()
         if status.leader_id and status.leader_id != status.node_id:
-            raise NoLeader(f"the leader decides about machines; ask {status.leader_id}")
-        raise NoLeader("the leader decides about machines, a few seconds after it began to lead")
-    spent = found.spent
+            raise NoLeader(f"only the leader makes autoscaling decisions; send the request to {status.leader_id}")
+        raise NoLeader("no autoscaling decision yet; the leader makes the first one a few seconds after its election")
+    spent = decision.spent
     return answer_from(
         Recommendations,
-        found,
-        rent=[Offered(offer.type, offer.cents) for offer in found.rent],
-        end=dict(found.end),
+        decision,
+        rent=[Offered(offer.type, offer.cents) for offer in decision.rent],
+        end=dict(decision.end),
         cents_an_hour=spent.hour,
         cents_in_24_hours=spent.day,
         cents_in_30_days=spent.month,

@@ -1,4 +1,4 @@
-"""Games: the files that are kept, the positions of one to look at, and models to play against."""
+"""Routes that list stored game files, show the positions of a game, and let a user play against a model."""
 
 from __future__ import annotations
 
@@ -32,62 +32,67 @@ from statemachine.state import State
 
 router = APIRouter(tags=["games"], route_class=ApiRoute)
 
-#: how long a request waits for a program; less than a voter waits for the answer of another node
+#: Time that a request waits for the game process. It is shorter than a voter's timeout for forwarded requests.
 WAIT_S = 6.0
-#: nodes that are asked for one game
+#: Maximum number of nodes to try for one request.
 NODES = 3
 
 
 @router.get("/games", dependencies=[READ])
 def listing(state: CurrentState, query: Query[GamesFilter]) -> GamesFiles:
-    """Kept files of games of a config, newest first."""
+    """List a config's stored game files, newest first."""
     newest_first = reversed(state.index.artifacts.get(("games", query.config), ()))
     if query.after:
         if (last := state.artifacts.get(query.after)) is None:
-            raise Problem(Code.EXPIRED, f"the file {query.after!r} of the cursor is no longer kept; start again")
+            raise Problem(Code.EXPIRED, f"the cursor's file {query.after!r} is no longer stored; restart the listing")
         newest_first = dropwhile(lambda key: key[0] >= last.seq, newest_first)
-    rows = [state.artifacts[digest] for _, digest in islice(newest_first, query.limit)]
-    names = short_names(state, {row.parent for row in rows}, None)
+    artifacts = [state.artifacts[digest] for _, digest in islice(newest_first, query.limit)]
+    names = short_names(state, {artifact.parent for artifact in artifacts}, None)
     files = [
         GamesFile(
-            row.digest, row.config, row.counts.get("games", 0), row.created_at_ms, names.get(row.parent, ""), row.name
+            artifact.digest,
+            artifact.config,
+            artifact.counts.get("games", 0),
+            artifact.created_at_ms,
+            names.get(artifact.parent, ""),
+            artifact.name,
         )
-        for row in rows
+        for artifact in artifacts
     ]
-    return GamesFiles(files, rows[-1].digest if len(rows) == query.limit else "")
+    return GamesFiles(files, artifacts[-1].digest if len(artifacts) == query.limit else "")
 
 
 @router.get("/games/{digest}", dependencies=[READ], responses=refuses("unreachable", "saturated", "busy", "not_shown"))
 async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> ShownGame | Response:
-    """One game of a file, position by position.
+    """Get every position of one game in a game file.
 
-    A program reads it on a node that has the file, else on one that takes work. Where that takes longer than a few
-    seconds the answer is 503 `saturated`, and whoever asks again gets the game.
+    The game is read on a node that stores the file or, if there is none, on a schedulable node. If reading takes more
+    than a few seconds, the response is 503 `saturated`; retry the request to get the game.
     """
-    here = call.services.replica.status().node_id
-    nodes = await read_state(call, lambda state: _nodes(state, checked(digest), here), query)
+    own_node_id = call.services.replica.status().node_id
+    nodes = await read_state(call, lambda state: _nodes(state, checked(digest), own_node_id), query)
     if RELAYED_CALLER not in call.scope:
         request = ForwardedRequest("GET", f"/games/{digest}", urlencode({"number": query.number}))
         for node in nodes:
-            if node == here:
+            if node == own_node_id:
                 break
             try:
                 return as_response(await forward_request(call, node, request))
             except Problem as problem:
                 if problem.code != "unreachable":
                     raise
-    read = call.services.files.read_game
-    if read is None:
-        raise Problem("unreachable", "this node runs no programs, and no other one that could read the game answers")
+    read_game = call.services.files.read_game
+    if read_game is None:
+        raise Problem("unreachable", "cannot read the game: this node runs no jobs and no other suitable node responds")
     try:
-        found = await read(digest, query.number, WAIT_S)
+        game_positions = await read_game(digest, query.number, WAIT_S)
     except TimeoutError:
-        raise Problem("saturated", "the game is being read; come back in a moment") from None
+        raise Problem("saturated", "the game is still being read; retry shortly") from None
     except TooMany as error:
         raise Problem("busy", str(error)) from None
     except NotShown as error:
         raise Problem("not_shown", f"game {query.number} cannot be shown: {error}") from None
-    return ShownGame(digest, query.number, positions.result(found[-1]), found)
+    return ShownGame(digest, query.number, positions.result(game_positions[-1]), game_positions)
 
 
 @router.post(
@@ -96,85 +101,92 @@ async def show(call: CurrentCall, digest: str, query: Query[GameQuery]) -> Shown
     responses=refuses("unreachable", "saturated", "busy", "not_played", "bad_move", Code.INELIGIBLE),
 )
 async def play(call: CurrentCall, body: Body[Playing]) -> Played | Response:
-    """Have a model answer the moves of a person.
+    """Get a model's reply to a human player's moves.
 
-    A program plays it on a node that takes work, outside the queue. Where that takes longer than a few seconds the
-    answer is 503 `saturated`, and whoever asks again gets the move.
+    The model runs on a schedulable node and bypasses the work queue. If the move takes more than a few seconds, the
+    response is 503 `saturated`; retry the request to get the move.
     """
-    here = call.services.replica.status().node_id
+    own_node_id = call.services.replica.status().node_id
 
     def ask(state: State) -> tuple[Model, list[str]]:
-        row = state.models[named_model(state, body.model, body.config)]
-        config = state.config(row.config)
+        model = state.models[named_model(state, body.model, body.config)]
+        config = state.config(model.config)
         if config is not None and body.player > config.players:
-            raise Problem(Code.INVALID, f"{row.config} has {config.players} players, so nobody is player {body.player}")
-        return row, _opponents(state, row)
+            raise Problem(Code.INVALID, f"invalid player {body.player}: {model.config} has {config.players} players")
+        return model, _opponents(state, model)
 
-    row, nodes = await read_state(call, ask)
-    if RELAYED_CALLER in call.scope or nodes == [here]:
-        return await _answer(call, row, body)
-    asked = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=row.digest)))
-    problem = Problem(Code.INELIGIBLE, "no node takes work now, so none can play; `ringrift-node peers` says why")
+    model, nodes = await read_state(call, ask)
+    if RELAYED_CALLER in call.scope or nodes == [own_node_id]:
+        return await _answer(call, model, body)
+    request = ForwardedRequest("POST", "/games/play", body=msgspec.json.encode(replace(body, model=model.digest)))
+    problem = Problem(Code.INELIGIBLE, "no schedulable node can run the model; run `ringrift-node peers` to see why")
     for node in nodes:
         try:
             return (
-                await _answer(call, row, body)
-                if node == here
-                else as_response(await forward_request(call, node, asked))
+                await _answer(call, model, body)
+                if node == own_node_id
+                else as_response(await forward_request(call, node, request))
             )
-        except Problem as found:
-            if found.code in ("saturated", "not_played", "bad_move", Code.INVALID):
+        except Problem as error:
+            if error.code in ("saturated", "not_played", "bad_move", Code.INVALID):
                 raise
-            problem = found  # it is gone or busy, or older than this route
+            problem = error  # The node is unreachable or busy, or its release lacks this route.
     raise problem
 
 
-async def _answer(call: Call, row: Model, body: Playing) -> Played:
-    """What a program of this node answers. Raises Problem."""
+async def _answer(call: Call, model: Model, body: Playing) -> Played:
+    """Compute the model's reply on this node. Raises Problem."""
     if call.services.files.play is None:
-        raise Problem("unreachable", "this node runs no programs")
+        raise Problem("unreachable", "cannot run the model: this node runs no jobs")
     try:
-        found = await call.services.files.play(row.digest, body.moves, body.player, WAIT_S)
+        turns = await call.services.files.play(model.digest, body.moves, body.player, WAIT_S)
     except TimeoutError:
-        raise Problem("saturated", "the model is thinking; come back in a moment") from None
+        raise Problem("saturated", "the model is still computing its move; retry shortly") from None
     except TooManyPlayed as error:
         raise Problem("busy", str(error)) from None
     except BadMove as error:
         raise Problem("bad_move", str(error)) from None
     except NoTurn as error:
-        raise Problem("not_played", f"nobody can play against {row.config} g{row.generation}: {error}") from None
-    result = "" if found[-1].moves else positions.result(found[-1]) or "the game is over"
-    moves = [*body.moves, *(turn.choice for turn in found[:-1])]
-    return Played(row.digest, row.config, f"g{row.generation}", moves, result, found)
+        raise Problem("not_played", f"cannot play against {model.config} g{model.generation}: {error}") from None
+    result = "" if turns[-1].moves else positions.result(turns[-1]) or "the game is over"
+    moves = [*body.moves, *(turn.choice for turn in turns[:-1])]
+    return Played(model.digest, model.config, f"g{model.generation}", moves, result, turns)
 
 
 def _opponents(state: State, model: Model) -> list[str]:
-    """Who may play a model, best first: of the nodes that take work those with its file. Every node finds the same."""
-    file = state.artifacts.get(model.digest)
-    if file is None:
-        raise Problem(Code.CONFLICT, f"the file of {model.config} g{model.generation} is no longer kept")
-    able = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)]
+    """Return schedulable nodes that can run a model, preferring those that store its file.
+
+    The order is deterministic, so every node forwards requests for a model to the same nodes.
+    """
+    artifact = state.artifacts.get(model.digest)
+    if artifact is None:
+        raise Problem(Code.CONFLICT, f"the model file of {model.config} g{model.generation} is no longer stored")
+    candidates = [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)]
 
     def order(peer: Peer) -> tuple[bool, int]:
-        return peer.peer not in file.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
+        return peer.peer not in artifact.holders, zlib.crc32(f"{peer.peer} {model.digest}".encode())
 
-    return [peer.peer for peer in sorted(able, key=order) if state.host(peer.peer) is None][:NODES]
+    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:NODES]
 
 
 def _takes_work(peer: Peer) -> bool:
     return peer.facts.cpu_slots > 0 and not peer.draining and not peer.facts.not_ready
 
 
-def _nodes(state: State, digest: str, here: str) -> list[str]:
-    """Who may read a game, best first: nodes with its file, else those that take work."""
-    row = state.artifacts.get(digest)
-    if row is None or row.kind != "games":
-        raise Problem(Code.NOT_FOUND, f"no file of games {digest} is kept (any more); GET /games lists them")
+def _nodes(state: State, digest: str, own_node_id: str) -> list[str]:
+    """Return nodes that can read a game file, best first: live nodes that store it, or else schedulable nodes."""
+    artifact = state.artifacts.get(digest)
+    if artifact is None or artifact.kind != "games":
+        raise Problem(
+            Code.NOT_FOUND, f"game file {digest} is unknown or was deleted; GET /games lists the stored files"
+        )
 
     def order(peer: Peer) -> tuple[bool, bool, str]:
-        return not _takes_work(peer), peer.peer != here, peer.peer
+        return not _takes_work(peer), peer.peer != own_node_id, peer.peer
 
-    holders = [state.peers[name] for name in row.holders if name in state.peers]
-    able = [peer for peer in holders if peer.status is PeerStatus.ALIVE]
-    able = able or [peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)]
-    return [peer.peer for peer in sorted(able, key=order) if state.host(peer.peer) is None][:NODES]
+    holders = [state.peers[name] for name in artifact.holders if name in state.peers]
+    candidates = [peer for peer in holders if peer.status is PeerStatus.ALIVE]
+    candidates = candidates or [
+        peer for peer in state.peers.values() if peer.status is PeerStatus.ALIVE and _takes_work(peer)
+    ]
+    return [peer.peer for peer in sorted(candidates, key=order) if state.host(peer.peer) is None][:NODES]

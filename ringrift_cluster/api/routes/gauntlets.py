@@ -1,4 +1,4 @@
-"""Gauntlets: test a model, and what tests have come to."""
+"""Routes that start gating matches (gauntlets) and list their results."""
 
 from __future__ import annotations
 
@@ -29,63 +29,75 @@ from statemachine.state import State
 router = APIRouter(tags=["gauntlets"], route_class=ApiRoute)
 
 
-def statistic(state: State, row: Gauntlet) -> Statistic:
-    config = state.config(row.spec.config)
-    found = calibration.read(state, config, row) if config else None
-    sample = sample_of(row.tally, row.histogram)
-    reading = sprt.evaluate(row, found.equal if found else None)
-    shown = difference(sample.against(found.equal) if found else sample, INTERVAL_ERROR)
-    figures = (reading.llr, reading.lower, reading.upper)
-    return Statistic(*(round(x, 3) for x in figures), *(round(x, 1) for x in (shown.elo, shown.low, shown.high)))
+def statistic(state: State, gauntlet: Gauntlet) -> Statistic:
+    config = state.config(gauntlet.spec.config)
+    calibrated = calibration.read(state, config, gauntlet) if config else None
+    sample = sample_of(gauntlet.tally, gauntlet.histogram)
+    reading = sprt.evaluate(gauntlet, calibrated.equal if calibrated else None)
+    elo_difference = difference(sample.against(calibrated.equal) if calibrated else sample, INTERVAL_ERROR)
+    sprt_values = (reading.llr, reading.lower, reading.upper)
+    return Statistic(
+        *(round(x, 3) for x in sprt_values),
+        *(round(x, 1) for x in (elo_difference.elo, elo_difference.low, elo_difference.high)),
+    )
 
 
 CAP_GAMES = {Thoroughness.QUICK: 20, Thoroughness.STANDARD: 50, Thoroughness.THOROUGH: 100}
 
 
 def to_command(state: State, body: GauntletRun, name: str) -> StartGauntlet:
-    """The test that `body` asks for, completed from the settings, or what is missing."""
+    """Build the command that starts the requested gating match, with defaults from the config's settings.
+
+    Raises Problem if there is no model to evaluate or no opponent.
+    """
     roster = Roster(state, body.config)
     gate = roster.config().gate
-    waiting = queries.candidates(state, body.config)
-    model = roster.model(body.model) if body.model else waiting[-1] if waiting else None
+    candidates = queries.candidates(state, body.config)
+    model = roster.model(body.model) if body.model else candidates[-1] if candidates else None
     if model is None:
-        text = f"config {body.config} has no candidate that waits for a verdict; name a model, such as champion or g12"
-        raise Problem(Code.NOT_FOUND, text)
+        message = f"config {body.config} has no candidate awaiting evaluation; specify a model, such as champion or g12"
+        raise Problem(Code.NOT_FOUND, message)
     champion = queries.champion(state, body.config)
     opponent = roster.find(body.opponent) if body.opponent else f"{champion}@{gate.harness}" if champion else ""
     if not opponent:
-        raise Problem(Code.CONFLICT, f"config {body.config} has no champion; name an opponent")
-    cap = body.cap_games or CAP_GAMES[body.mode]
+        raise Problem(Code.CONFLICT, f"config {body.config} has no champion; specify an opponent")
+    max_games = body.cap_games or CAP_GAMES[body.mode]
     if state.cluster.feature_level < 2:
-        # There the verdict of a shorter test would count for more than the config allows.
-        cap = max(cap, gate.floor_games)
-    test = new_test(gate, name, body.config, model, opponent, cap)
-    return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, cap))
+        # Below feature level 2, even a match shorter than the config's minimum would promote or reject the model.
+        max_games = max(max_games, gate.floor_games)
+    test = new_test(gate, name, body.config, model, opponent, max_games)
+    return replace(test, baselines=gate.baselines, baseline_games=min(gate.baseline_games, max_games))
 
 
 @router.post("/gauntlet/run", dependencies=[SUBMIT])
 async def run(call: CurrentCall, body: Body[GauntletRun]) -> Outcome:
-    """Test a candidate.
+    """Start a gating match for a candidate model.
 
-    `quick` plays 20 games, `standard` 50, `thorough` 100; what is left of the last opening is played to its end.
+    Mode `quick` plays 20 games, `standard` 50, and `thorough` 100, plus the remaining games of the last opening.
 
-    With the default bounds a candidate is accepted with 16 points of 20, 35 of 50, 62 of 100, and rejected with 4, 20,
-    47; between them the test is `inconclusive`. One with fewer games than `gate.floor_games`, or against another
-    opponent than the champion, promotes and rejects nobody: the candidate's own test follows. Below feature level 2
-    each mode plays at least `gate.floor_games`.
+    With the default bounds, a candidate is accepted if it scores at least 16 points of 20, 35 of 50, or 62 of 100. It
+    is rejected if it scores at most 4, 20 or 47 points, respectively. Any score in between is `inconclusive`.
+
+    A match with fewer games than `gate.floor_games`, or against an opponent other than the champion, neither promotes
+    nor rejects the candidate, which still plays its regular gating match. Below feature level 2, every mode plays at
+    least `gate.floor_games` games.
     """
     name = id_of(call, body.gauntlet_id, "gauntlet")
-    done = await commit(call, await read_state(call, lambda state: to_command(state, body, name)))
-    if body.reason and "repeat" not in done.result:
+    outcome = await commit(call, await read_state(call, lambda state: to_command(state, body, name)))
+    if body.reason and "repeat" not in outcome.result:
         await record_act(call, "gauntlet.start", f"{name}: {body.reason}", unnamed="somebody")
-    return done
+    return outcome
 
 
 @router.get("/gauntlet/results", dependencies=[READ])
 def results(state: CurrentState, query: Query[GauntletFilter]) -> GauntletList:
-    """Gauntlets, newest first."""
+    """List gating matches, newest first."""
     check_status(query.status, GauntletStatus)
-    rows, after = page_of_tests(state.gauntlets, query)
-    models = {player.partition("@")[0] for row in rows for player in (row.spec.candidate, row.spec.opponent)}
-    readings = {row.spec.gauntlet: statistic(state, row) for row in rows}
-    return GauntletList(rows, after, readings, short_names(state, models, None))
+    gauntlets, after = page_of_tests(state.gauntlets, query)
+    models = {
+        player.partition("@")[0]
+        for gauntlet in gauntlets
+        for player in (gauntlet.spec.candidate, gauntlet.spec.opponent)
+    }
+    readings = {gauntlet.spec.gauntlet: statistic(state, gauntlet) for gauntlet in gauntlets}
+    return GauntletList(gauntlets, after, readings, short_names(state, models, None))

@@ -1,4 +1,4 @@
-"""Figures of the last week. Voters keep them; a follower asks one."""
+"""Route for the last week of metric history. Voters store the history; followers forward requests to a voter."""
 
 from __future__ import annotations
 
@@ -24,17 +24,18 @@ from statemachine.replica import ReplicaError
 router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 
 PATH = "/metrics/history"
-#: values of a series when the caller leaves the step out
+#: Target number of values per series if the request omits `step`.
 USUAL_VALUES = 200
-#: of all series of an answer together
+#: Maximum number of values in a response, across all series.
 MAX_VALUES = 100_000
 
 
 @router.get(PATH, dependencies=[READ], responses=refuses("unreachable"))
 async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Response:
-    """Figures over time.
+    """Get metric values over time.
 
-    One value a minute, for a week. Each voter notes its own, so those of a voter that was down have gaps.
+    One value per minute is retained for a week. Each voter records its own history, which has gaps for periods when
+    that voter was down.
     """
     store = call.services.history
     if store is None:
@@ -46,29 +47,30 @@ async def history(call: CurrentCall, query: Query[HistoryQuery]) -> History | Re
     step = max(query.step // MINUTE_S, 1) if query.step else max(-(-(end - begin) // USUAL_VALUES), 1)
     first = begin - begin % step
     try:
-        found = await asyncio.to_thread(store.read, split_commas(query.series), first, end, step, MAX_VALUES)
-        counters = {counter_of(name): name for name in found if counter_of(name) != name}
+        series = await asyncio.to_thread(store.read, split_commas(query.series), first, end, step, MAX_VALUES)
+        counters = {counter_of(name): name for name in series if counter_of(name) != name}
         before, after = [await asyncio.to_thread(store.counts, counters, minute) for minute in (begin, end)]
     except OverflowError as error:
-        raise Problem(Code.INVALID, f"{error}; give a longer step, or fewer series") from None
+        raise Problem(Code.INVALID, f"{error}; use a larger `step` or request fewer series") from None
     except DiskTrouble as error:
-        raise Problem("unreachable", f"the history of this voter cannot be read: {error}") from None
+        raise Problem("unreachable", f"cannot read this voter's metric history: {error}") from None
     if end == now_s // MINUTE_S:
-        # The last note may be a minute old; it has to do where the replica has stopped.
+        # The last sample may be a minute old, so prefer the current totals. Fall back to the sample if the replica has
+        # stopped.
         with suppress(ReplicaError):
-            now = (await call.services.replica.read(totals)).value
-            after = {name: now[rate] for name, rate in counters.items() if rate in now}
+            current_totals = (await call.services.replica.read(totals)).value
+            after = {name: current_totals[rate] for name, rate in counters.items() if rate in current_totals}
     counts = {counters[name]: after[name] - before[name] for name in before.keys() & after.keys()}
-    return History(first * MINUTE_S, step * MINUTE_S, found, call.services.trends(), counts)
+    return History(first * MINUTE_S, step * MINUTE_S, series, call.services.trends(), counts)
 
 
 async def _of_voter(call: Call) -> Response:
-    """The answer of the leader, or of another voter while there is none."""
+    """Forward the request to the leader, or to another voter if there is no leader."""
     status = call.services.replica.status()
     voters = [status.leader_id, *status.voters_heard, *status.voters]
     voter = next((name for name in voters if name and name != status.node_id), None)
     if voter is None:
-        raise Problem("unreachable", "the voters keep the history, and none is known here")
+        raise Problem("unreachable", "only voters store the metric history, and this node does not know any voter")
     return as_response(
         await forward_request(call, voter, ForwardedRequest("GET", PATH, call.scope["query_string"].decode("latin-1")))
     )

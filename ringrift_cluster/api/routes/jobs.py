@@ -1,4 +1,4 @@
-"""Jobs: what runs where, their logs, and the reports of whoever runs them."""
+"""Routes that list jobs, serve job logs, and accept status reports from the nodes and workers that run jobs."""
 
 from __future__ import annotations
 
@@ -47,34 +47,34 @@ reports = APIRouter(tags=["work"], route_class=ApiRoute)
 
 @router.get("/jobs", dependencies=[READ])
 def listing(state: CurrentState, query: Query[JobFilter]) -> JobList:
-    """What runs."""
+    """List active jobs and, optionally, finished jobs."""
 
-    def keep(row: Job) -> bool:
+    def keep(job_record: Job) -> bool:
         return (
-            query.peer in ("", row.peer) and query.work_type in ("", row.work_type) and query.config in ("", row.config)
+            query.peer in ("", job_record.peer)
+            and query.work_type in ("", job_record.work_type)
+            and query.config in ("", job_record.config)
         )
 
-    held = state.index.live_jobs
-    names = held.get(query.peer, {}) if query.peer else (name for jobs in held.values() for name in jobs)
+    live_jobs = state.index.live_jobs
+    names = live_jobs.get(query.peer, {}) if query.peer else (name for jobs in live_jobs.values() for name in jobs)
     total = state.index.live_total
     if not query.ended:
-        # By name, so that a page goes on where the one before ended although jobs begin and end meanwhile.
-        rows = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
-        found = list(islice(filter(keep, rows), query.limit + 1))
-        active = found[: query.limit]
-        return JobList(active, total, [], active[-1].job if len(found) > query.limit else "")
+        # Sort by job ID so that pagination is stable while jobs start and finish.
+        sorted_jobs = (state.jobs[name] for name in sorted(name for name in names if name > query.after))
+        matches = list(islice(filter(keep, sorted_jobs), query.limit + 1))
+        active = matches[: query.limit]
+        return JobList(active, total, [], active[-1].job if len(matches) > query.limit else "")
     active = [] if query.after else list(islice(filter(keep, map(state.jobs.__getitem__, names)), query.limit))
-    ended, after = page_of(state.jobs, query, lambda row: row.actual not in LIVE_JOB and keep(row))
+    ended, after = page_of(state.jobs, query, lambda job_record: job_record.actual not in LIVE_JOB and keep(job_record))
     return JobList(active, total, ended, after)
 
 
 class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
-    tail: Annotated[int, Meta(ge=0, le=100_000, description="How many of the last lines.")] = 200
-    follow: Annotated[bool, Meta(description="The whole file, then what is added to it until the attempt is over.")] = (
-        False
-    )
-    offset: Annotated[int, Meta(ge=0, le=2**53, description="With `follow`: bytes that were read already.")] = 0
-    stream: Annotated[Stream, Meta(description="What the program printed, or the lines of its shim.")] = "stdout"
+    tail: Annotated[int, Meta(ge=0, le=100_000, description="Number of lines to return from the end of the log.")] = 200
+    follow: Annotated[bool, Meta(description="Return the whole log and stream new output until the job ends.")] = False
+    offset: Annotated[int, Meta(ge=0, le=2**53, description="With `follow`: byte offset at which to resume.")] = 0
+    stream: Annotated[Stream, Meta(description="Log to read: the job's output, or its shim's messages.")] = "stdout"
 
 
 @router.get(
@@ -83,9 +83,10 @@ class LogQuery(Struct, frozen=True, forbid_unknown_fields=True):
     responses=produces({"text/plain": "Lines of the log, oldest first."}, "unreachable"),
 )
 async def log(call: CurrentCall, job_id: str, query: Query[LogQuery]) -> StreamingResponse:
-    """A job's log.
+    """Get a job's log.
 
-    Any node answers: it asks the node that runs (or ran) the job, which may be one that nobody can dial.
+    Any node can serve this request. It fetches the log from the node that ran the job, even if that node accepts no
+    inbound connections.
     """
     try:
         await asyncio.to_thread(call.services.files.logs.folder, job_id)
@@ -104,71 +105,74 @@ async def _kept(logs: Logs, job_id: str, query: LogQuery) -> AsyncIterator[bytes
             text = await asyncio.to_thread(logs.tail, job_id, query.stream, query.tail)
             yield text.encode()
     except NoLogs:
-        # Its retention ended between the look and the read.
+        # The log expired between the existence check and the read.
         return
 
 
 async def _forwarded_log(call: Call, job_id: str, query: LogQuery) -> ForwardedResponse:
-    """The log from the node that ran the job."""
+    """Fetch a job's log from the node that ran the job."""
     node = await read_state(call, lambda state: _log_node(state, _job(state, job_id).peer))
     if RELAYED_CALLER in call.scope or node == call.services.replica.status().node_id:
-        raise Problem(Code.NOT_FOUND, f"node {node!r} keeps no log of job {job_id!r} (any more)")
-    shown = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
-    return await forward_log(call, node, f"/jobs/{job_id}/log", shown, query.offset, follow=query.follow)
+        raise Problem(Code.NOT_FOUND, f"node {node!r} has no log for job {job_id!r}; the log may have expired")
+    params = {"stream": query.stream, "tail": str(query.tail), "follow": "true" if query.follow else "false"}
+    return await forward_log(call, node, f"/jobs/{job_id}/log", params, query.offset, follow=query.follow)
 
 
 @router.get("/jobs/{job_id:any}/losses", dependencies=[READ], responses=refuses("unreachable"))
 async def losses(call: CurrentCall, job_id: str, query: Query[LossQuery]) -> JobLosses | Response:
-    """The losses of a training, also while it runs.
+    """Get the loss curves of a running or finished training job.
 
-    Any node answers: it asks the node that runs (or ran) the job. What earlier attempts said there comes along.
+    Any node can serve this request. It fetches the losses from the node that ran the job. Losses from earlier attempts
+    on that node are included.
     """
-    row, node = await read_state(call, lambda state: (row := _job(state, job_id), _log_node(state, row.peer)))
+    job, node = await read_state(call, lambda state: (job := _job(state, job_id), _log_node(state, job.peer)))
     if RELAYED_CALLER not in call.scope and is_other_node(call, node):
         request = ForwardedRequest("GET", f"/jobs/{job_id}/losses", urlencode({"most": query.most}))
         return as_response(await forward_request(call, node, request))
-    points = await asyncio.to_thread(call.services.files.losses.points, row.config, row.work)
-    began_ms = round(points[0].at_s * 1000) if points else 0
-    return JobLosses(row.config, run_name(row.config, row.work), began_ms, curves(points, query.most))
+    points = await asyncio.to_thread(call.services.files.losses.points, job.config, job.work)
+    started_ms = round(points[0].at_s * 1000) if points else 0
+    return JobLosses(job.config, run_name(job.config, job.work), started_ms, curves(points, query.most))
 
 
 @router.get("/jobs/{job_id:any}", dependencies=[READ])
 def show(state: CurrentState, job_id: str, query: Query[View]) -> JobView:
-    """One attempt."""
-    row = _job(state, job_id)
-    return JobView(row, state.work.get(row.work))
+    """Get a job and its work item."""
+    job = _job(state, job_id)
+    return JobView(job, state.work.get(job.work))
 
 
 def _log_node(state: State, peer: str) -> str:
-    """The node that has the logs of a peer's jobs: a host without an agent has none, its gateway has them."""
+    """Return the node that stores the job logs of `peer`. For an SSH host, this is the host's gateway node."""
     host = state.host(peer)
     return peer if host is None else host.gateway
 
 
 def _job(state: State, job_id: str) -> Job:
-    row = state.jobs.get(job_id)
-    if row is None:
-        raise Problem(Code.NOT_FOUND, f"no job {job_id!r} is known; it may be past its retention")
-    return row
+    job = state.jobs.get(job_id)
+    if job is None:
+        raise Problem(Code.NOT_FOUND, f"no job {job_id!r} is known; its retention period may have expired")
+    return job
 
 
-# The bodies of reports are commands of the state machine.
+# The request bodies of the following job report routes are state machine commands.
 
 
 @reports.post("/work/start", dependencies=[NODE])
 async def start(call: CurrentCall, body: Body[Annotated[Start, old_reports.START]]) -> Outcome:
-    """The attempt starts.
+    """Report that a job is starting or running.
 
-    `running` burns the item's attempt. The result is what the cluster wants of the job: run or stop.
+    Reporting `running` counts against the work item's `max_attempts`. The result is the job's desired state: `run` or
+    `stop`.
     """
     return await commit(call, ReportJob(job=body.job, fence=body.fence, actual=body.actual, at_ms=body.at_ms))
 
 
 @reports.post("/work/renew", dependencies=[NODE])
 async def renew(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
-    """Extend the leases of claimed jobs.
+    """Renew the leases of claimed jobs.
 
-    The result lists jobs whose fence is `over` (drop them) and jobs that should `stop`.
+    In the result, `over` lists jobs whose fencing token is no longer valid, which the worker must abandon. `stop` lists
+    jobs that the worker should stop.
     """
     return await commit(call, body)
 
@@ -177,91 +181,94 @@ async def renew(call: CurrentCall, body: Body[RenewJobs]) -> Outcome:
 async def complete(
     call: CurrentCall, body: Body[Annotated[CompleteJob | list[CompleteJob], old_reports.COMPLETION]]
 ) -> Outcome | Outcomes:
-    """The attempt succeeded.
+    """Report that a job succeeded.
 
-    Totals, files and match results count together and once; a repeat is answered like the first.
+    Totals, artifacts and match results are recorded atomically and exactly once. A repeated request returns the
+    original response.
 
-    The body is one completion or a list of up to 1000, which are answered with one result each. A worker that
-    claimed its item once may send `work_id` and a `result` instead of `job`, `fence` and `counts`.
+    The body is a single completion or a list of up to 1000, each of which gets its own result. A worker that claimed
+    its work item only once may send `work_id` and `result` instead of `job`, `fence` and `counts`.
     """
     return await (commit_all(call, body) if isinstance(body, list) else commit(call, body))
 
 
 @reports.post("/work/fail", dependencies=[NODE])
 async def fail(call: CurrentCall, body: Body[Annotated[FailJob, old_reports.FAILURE]]) -> Outcome:
-    """The attempt failed.
+    """Report that a job failed.
 
-    The result is where the item went: back to `pending`, or `failed` for good.
+    The result is the work item's new status: `pending` if it was requeued, or `failed` if it will not be retried.
     """
     return await commit(call, body)
 
 
 @reports.post("/work/release", dependencies=[NODE])
 async def release(call: CurrentCall, body: Body[Annotated[ReleaseJob, old_reports.ORDER]]) -> Outcome:
-    """Hand an attempt back that never started."""
+    """Release a claimed job that has not started."""
     return await commit(call, body)
 
 
 @reports.post("/work/stop", dependencies=[SUBMIT])
 async def stop(call: CurrentCall, body: Body[Annotated[StopJob, old_reports.ORDER]]) -> Outcome:
-    """Ask for an attempt to be stopped.
+    """Request that a job be stopped.
 
-    The process gets its grace; what it kept counts, and the rest of its item returns to the queue.
+    The process is given its grace period to exit. Saved results are recorded, and the remaining work is requeued.
     """
     return await commit(call, body)
 
 
-#: a followed log whose node is gone is asked for again for so long
+#: How long, and at what interval, to retry when the node that serves a followed log becomes unreachable.
 RESUME_S, AGAIN_S = 60.0, 0.5
-#: refusals that pass when the node has found another voter
+#: Error codes that clear once the node has reconnected to another voter.
 TEMPORARY = NOT_FORWARDED | {"unreachable", "busy"}
 
 
 async def forward_log(
-    call: Call, node: str, path: str, shown: dict[str, str], offset: int, *, follow: bool
+    call: Call, node: str, path: str, params: dict[str, str], offset: int, *, follow: bool
 ) -> ForwardedResponse:
-    """Answer with the log that `node` has at `path`; `offset` bytes of it were read already. Raises Problem."""
+    """Stream the log that `node` serves at `path`, skipping the first `offset` bytes. Raises Problem."""
 
-    async def ask(read: int) -> ForwardedAnswer:
-        return await forward_request(call, node, ForwardedRequest("GET", path, urlencode({**shown, "offset": read})))
+    async def ask(bytes_read: int) -> ForwardedAnswer:
+        return await forward_request(
+            call, node, ForwardedRequest("GET", path, urlencode({**params, "offset": bytes_read}))
+        )
 
-    async def ask_again(read: int, broken: BrokenOff) -> ForwardedAnswer:
-        """The rest of a log that broke off. Raises BrokenOff when its node does not come back."""
-        until_s = call.services.monotonic_s() + RESUME_S
-        while call.services.monotonic_s() < until_s and not call.services.process.closing():
+    async def ask_again(bytes_read: int, interruption: BrokenOff) -> ForwardedAnswer:
+        """Resume an interrupted log stream. Raises BrokenOff if the node does not recover in time."""
+        deadline_s = call.services.monotonic_s() + RESUME_S
+        while call.services.monotonic_s() < deadline_s and not call.services.process.closing():
             try:
-                found = await ask(read)
+                response = await ask(bytes_read)
             except Problem as problem:
-                broken = BrokenOff(problem.detail)
+                interruption = BrokenOff(problem.detail)
                 if problem.code not in TEMPORARY:
                     break
             else:
-                if found.head.status == 200:
-                    return found
-                await found.leave()
-                broken = BrokenOff(f"its node answers {found.head.status}")
+                if response.head.status == 200:
+                    return response
+                await response.leave()
+                interruption = BrokenOff(f"the job's node returned HTTP status {response.head.status}")
             await asyncio.sleep(AGAIN_S)
-        raise broken
+        raise interruption
 
-    present = await ask(offset)
-    if not follow or present.head.status != 200:
-        return as_response(present)
+    current_response = await ask(offset)
+    if not follow or current_response.head.status != 200:
+        return as_response(current_response)
 
     async def pieces() -> AsyncGenerator[bytes, None]:
-        nonlocal present
-        read = offset
+        nonlocal current_response
+        bytes_read = offset
         while True:
             try:
-                async with aclosing(present.pieces) as parts:
+                async with aclosing(current_response.pieces) as parts:
                     async for part in parts:
-                        read += len(part)
+                        bytes_read += len(part)
                         yield part
                 return
-            except BrokenOff as broken:
-                await present.leave()
-                present = await ask_again(read, broken)
+            except BrokenOff as interruption:
+                await current_response.leave()
+                current_response = await ask_again(bytes_read, interruption)
 
     async def leave() -> None:
-        await present.leave()
+        await current_response.leave()
 
-    return ForwardedResponse(pieces(), leave, present.head.media_type)
+    return ForwardedResponse(pieces(), leave, current_response.head.media_type)

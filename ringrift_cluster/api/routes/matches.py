@@ -1,4 +1,4 @@
-"""Matches: the results that ratings rest on."""
+"""Routes for the match results from which ratings are computed."""
 
 from __future__ import annotations
 
@@ -23,36 +23,41 @@ router = APIRouter(tags=["elo"], route_class=ApiRoute)
 
 @router.get("/matches", dependencies=[READ])
 def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
-    """Counted matches, newest first.
+    """List recorded matches, newest first.
 
-    What a rating rests on. `gauntlet` is the test that counted the match, `voided` why it counts no more.
+    Ratings are computed from these matches. `gauntlet` is the gating match that a result counted toward. `voided` is
+    the reason why a match was excluded, if any.
 
-    With a config a player may also be `champion` or a generation such as `g12`.
+    If `config` is set, `player` may also be `champion` or a model generation such as `g12`.
     """
-    name, at, engine = query.player.partition("@")
+    name, separator, engine = query.player.partition("@")
     if query.config and (name == CHAMPION or GENERATION.fullmatch(name)):
         name = Roster(state, query.config).model(name)
-    asked = name + at + engine
+    player_filter = name + separator + engine
 
-    def wanted(row: Match) -> bool:
-        players = (row.result.a, row.result.b)
-        return query.config in ("", row.config) and (not asked or any(_is(asked, one) for one in players))
+    def wanted(match: Match) -> bool:
+        players = (match.result.a, match.result.b)
+        return query.config in ("", match.config) and (
+            not player_filter or any(_is(player_filter, player) for player in players)
+        )
 
     return MatchList(*page_of(state.matches, query, wanted))
 
 
 def _is(asked: str, participant: str) -> bool:
-    """Whether somebody asked for a participant: by its name, or by the beginning of its model's digest, with or without
-    its engine."""
-    digits, at, engine = asked.partition("@")
-    return participant == asked or (model_of(participant).startswith(digits) and participant.endswith(at + engine))
+    """Return whether a filter matches a player by full name or by model digest prefix, with an optional `@engine`."""
+    digest_prefix, separator, engine = asked.partition("@")
+    return participant == asked or (
+        model_of(participant).startswith(digest_prefix) and participant.endswith(separator + engine)
+    )
 
 
 @router.get("/matches/nodes", dependencies=[READ])
 async def compare(call: CurrentCall, query: Query[View]) -> NodeResults:
-    """How the results of nodes compare.
+    """Compare match results across nodes.
 
-    A chi-square test of each node against the others, for the pairs of players that met last.
+    Each node's results are compared with those of the other nodes by a chi-square test, using the pairs of players that
+    played most recently.
     """
     pairs, audits = await read_state(
         call, lambda state: (deviations.latest_pairs(state), list(deviations.audits(state))), query
@@ -62,9 +67,10 @@ async def compare(call: CurrentCall, query: Query[View]) -> NodeResults:
 
 @router.post("/matches/void", dependencies=[ADMIN])
 async def void(call: CurrentCall, body: Body[NodeVoiding]) -> Outcome:
-    """Take the matches of a node out of the ratings.
+    """Exclude a node's matches from the ratings.
 
-    Exactly its games leave the sums, and the tests that still run, in one step. `result` is how many matches.
+    The games of these matches are atomically removed from the totals and from evaluations that are still running.
+    `result` is the number of matches voided.
     """
     age_ms = round(body.max_age_seconds * 1000)
     since_ms = await read_state(call, lambda state: max(state.now_ms - age_ms, 0)) if age_ms else 0

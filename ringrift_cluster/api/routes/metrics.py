@@ -1,4 +1,4 @@
-"""Metrics for Prometheus, computed for each scrape from counters that are kept anyway."""
+"""Prometheus metrics, computed on each scrape from existing counters."""
 
 from __future__ import annotations
 
@@ -43,18 +43,18 @@ from statemachine.tallies import ConfigResults
 
 router = APIRouter(tags=["metrics"], route_class=ApiRoute)
 
-#: beyond this many configs no rating is fitted for a scrape
+#: Maximum number of configs whose ratings are fitted for a scrape.
 RATED_CONFIGS = 64
-#: a replica that does not answer for so long is left out of a scrape, which Prometheus gives ten seconds
+#: Timeout for reading the cluster state, after which a scrape omits cluster metrics. Prometheus waits 10 seconds.
 READ_S = 3.0
-#: parts of the machine's CPU time in which it worked
+#: Fields of `psutil.cpu_times()` that count as busy time.
 _BUSY = ("user", "nice", "system", "irq", "softirq", "steal")
 _CONFIG = re.compile(r"^(?P<board>.+)_(?P<players>[0-9]+)p$")
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Scrape(Collector):
-    """One scrape's families, in the shape prometheus_client writes out."""
+    """The metric families of one scrape, as a collector that prometheus_client can serialize."""
 
     families: tuple[Metric, ...]
 
@@ -62,88 +62,106 @@ class Scrape(Collector):
         return self.families
 
 
-def gauge(name: str, text: str, value: float) -> Metric:
-    return GaugeMetricFamily(f"ringrift_{name}", text, value=value)
+def gauge(name: str, help_text: str, value: float) -> Metric:
+    return GaugeMetricFamily(f"ringrift_{name}", help_text, value=value)
 
 
-def counter(name: str, text: str, value: float) -> Metric:
-    return CounterMetricFamily(f"ringrift_{name}", text, value=value)
+def counter(name: str, help_text: str, value: float) -> Metric:
+    return CounterMetricFamily(f"ringrift_{name}", help_text, value=value)
 
 
-def labelled(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
-    family = GaugeMetricFamily(f"ringrift_{name}", text, labels=[label])
+def labelled(name: str, help_text: str, label: str, values: Mapping[str, float]) -> Metric:
+    family = GaugeMetricFamily(f"ringrift_{name}", help_text, labels=[label])
     for key, value in values.items():
         family.add_metric([key], value)
     return family
 
 
-def of_cluster(view: Overview, worries: Collection[Alarm]) -> Iterator[Metric]:
-    """What every replica at the same index would say."""
-    work = view.work_by_status
-    jobs = view.live_jobs_by_type
-    yield gauge("cluster_peers_alive", "Peers heard within the suspect time", view.peers_by_status[PeerStatus.ALIVE])
-    yield gauge("cluster_peers_total", "Peers known (a gauge under its old name)", view.peers_total)
-    yield labelled("cluster_peers", "Peers by status", "status", view.peers_by_status)
-    refusing = sum(alarm.count for alarm in worries if alarm.kind == "not_ready")
-    yield gauge("cluster_peers_refusing_work", "Peers that are there and take no work, for a low disk say", refusing)
-    found = {alarm.kind: alarm.count for alarm in worries}
-    yield gauge("nodes_deviating", "Nodes whose match results do not fit the others'", found.get("deviating_nodes", 0))
-    yield gauge("cluster_gpus_idle", "GPUs that jobs hold and do not use", found.get("idle_gpus", 0))
-    yield gauge("audits_differing", "Evaluations that another node could not repeat", found.get("differing_audits", 0))
-    yield gauge("work_queue_pending", "Items that wait", work[WorkStatus.PENDING])
-    yield gauge("work_queue_running", "Items whose job runs", work[WorkStatus.RUNNING])
-    yield labelled("work_queue_items", "Items kept, by status", "status", work)
-    by_type = GaugeMetricFamily("ringrift_work_queue_by_type", "Open items", labels=["work_type", "status"])
-    for work_type, counts in view.work_by_type.items():
+def of_cluster(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric]:
+    """Yield cluster-wide metrics, which are identical on all replicas at the same log index."""
+    work = overview.work_by_status
+    jobs = overview.live_jobs_by_type
+    yield gauge("cluster_peers_alive", "Nodes with a recent heartbeat", overview.peers_by_status[PeerStatus.ALIVE])
+    yield gauge("cluster_peers_total", "Known nodes (a gauge, despite its legacy name)", overview.peers_total)
+    yield labelled("cluster_peers", "Nodes by status", "status", overview.peers_by_status)
+    not_ready_count = sum(alarm.count for alarm in alarms if alarm.kind == "not_ready")
+    yield gauge(
+        "cluster_peers_refusing_work", "Live nodes that reject jobs, for example for low disk space", not_ready_count
+    )
+    alarm_counts = {alarm.kind: alarm.count for alarm in alarms}
+    yield gauge(
+        "nodes_deviating", "Nodes whose match results are statistical outliers", alarm_counts.get("deviating_nodes", 0)
+    )
+    yield gauge("cluster_gpus_idle", "GPUs that are allocated to jobs but idle", alarm_counts.get("idle_gpus", 0))
+    yield gauge(
+        "audits_differing", "Evaluations that another node could not reproduce", alarm_counts.get("differing_audits", 0)
+    )
+    yield gauge("work_queue_pending", "Pending work items", work[WorkStatus.PENDING])
+    yield gauge("work_queue_running", "Work items with a running job", work[WorkStatus.RUNNING])
+    yield labelled("work_queue_items", "Retained work items by status", "status", work)
+    by_type = GaugeMetricFamily(
+        "ringrift_work_queue_by_type", "Unfinished work items by type and status", labels=["work_type", "status"]
+    )
+    for work_type, counts in overview.work_by_type.items():
         for status, count in counts.items():
             by_type.add_metric([work_type, status], count)
     yield by_type
-    waited = dict.fromkeys(view.work_by_type, 0.0)
-    waited |= {alarm.work_type: alarm.waited_ms / 1000 for alarm in worries if alarm.kind == "stalled"}
-    yield labelled("work_stalled_seconds", "How long work waits of which nothing runs", "work_type", waited)
-    yield gauge("selfplay_jobs_running", "Live selfplay jobs", jobs.get("selfplay", 0))
-    yield gauge("training_jobs_running", "Live training jobs", jobs.get("training", 0))
-    yield gauge(
-        "cluster_selfplay_jobs_total", "Live selfplay jobs (a gauge under its old name)", jobs.get("selfplay", 0)
+    waited = dict.fromkeys(overview.work_by_type, 0.0)
+    waited |= {alarm.work_type: alarm.waited_ms / 1000 for alarm in alarms if alarm.kind == "stalled"}
+    yield labelled(
+        "work_stalled_seconds", "Time that a work type has had pending items but no running jobs", "work_type", waited
     )
-    yield labelled("live_jobs", "Live jobs", "work_type", jobs)
-    for name, text in (
-        ("games", "Selfplay games counted"),
-        ("positions", "Positions counted"),
-        ("evaluation_games", "Evaluation games counted"),
-        ("training_jobs", "Trainings completed"),
-        ("promotions", "Promotions of a candidate over a champion"),
+    yield gauge("selfplay_jobs_running", "Active self-play jobs", jobs.get("selfplay", 0))
+    yield gauge("training_jobs_running", "Active training jobs", jobs.get("training", 0))
+    yield gauge(
+        "cluster_selfplay_jobs_total",
+        "Active self-play jobs (a gauge, despite its legacy name)",
+        jobs.get("selfplay", 0),
+    )
+    yield labelled("live_jobs", "Active jobs by work type", "work_type", jobs)
+    for name, help_text in (
+        ("games", "Self-play games recorded"),
+        ("positions", "Game positions recorded"),
+        ("evaluation_games", "Evaluation games recorded"),
+        ("training_jobs", "Training jobs completed"),
+        ("promotions", "Candidate models promoted over a champion"),
     ):
-        family = CounterMetricFamily(f"ringrift_{name}", text, labels=["config"])
-        for config, totals in view.totals.items():
+        family = CounterMetricFamily(f"ringrift_{name}", help_text, labels=["config"])
+        for config, totals in overview.totals.items():
             family.add_metric([config], getattr(totals, name))
         yield family
-    yield gauge("artifacts", "Files known", view.artifacts)
-    yield gauge("models", "Models known", view.models)
-    yield gauge("matches", "Matches kept", view.matches)
-    yield gauge("cluster_clock_seconds", "The cluster clock", view.cluster.clock_ms / 1000)
-    yield gauge("cluster_paused", "1 while placement is paused", float(view.cluster.paused))
+    yield gauge("artifacts", "Registered artifacts", overview.artifacts)
+    yield gauge("models", "Registered models", overview.models)
+    yield gauge("matches", "Retained match results", overview.matches)
+    yield gauge("cluster_clock_seconds", "Current value of the cluster clock", overview.cluster.clock_ms / 1000)
+    yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def of_learning(trainings: Mapping[str, Mapping[str, str]], worries: Collection[Alarm]) -> Iterator[Metric]:
-    """The losses of each config's last training, by config, and how many configs learn nothing."""
-    losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the last training", labels=["config", "loss"])
+def of_learning(trainings: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
+    """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
+    losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
     for config, metrics in trainings.items():
         for name, text in metrics.items():
             if name.endswith("_loss"):
                 with suppress(ValueError):
                     losses.add_metric([config, name.removesuffix("_loss")], numbers.value(text))
     yield losses
-    stuck = sum(alarm.count for alarm in worries if alarm.kind == "not_learning")
-    yield gauge("configs_not_learning", "Configs that make no progress; `alarms` in /status has the reasons", stuck)
+    stalled_configs = sum(alarm.count for alarm in alarms if alarm.kind == "not_learning")
+    yield gauge(
+        "configs_not_learning",
+        "Configs that are not improving; see `alarms` in /status for the reasons",
+        stalled_configs,
+    )
 
 
 def of_ratings(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
-    """The champion's rating of each config."""
+    """Return the rating metrics of each config's champion."""
     labels = ["config", "board_type", "num_players"]
-    best = GaugeMetricFamily("ringrift_best_elo", "The champion's rating", labels=labels)
-    doubt = GaugeMetricFamily("ringrift_elo_uncertainty", "Standard error of the champion's rating", labels=labels)
-    games = GaugeMetricFamily("ringrift_elo_games_played", "Games the champion's rating rests on", labels=labels)
+    best = GaugeMetricFamily("ringrift_best_elo", "Elo rating of the champion model", labels=labels)
+    uncertainty = GaugeMetricFamily(
+        "ringrift_elo_uncertainty", "Standard error of the champion's rating", labels=labels
+    )
+    games = GaugeMetricFamily("ringrift_elo_games_played", "Games used to compute the champion's rating", labels=labels)
     for config, ranks in tables.items():
         champion = champion_among(ranks)
         if champion is None:
@@ -151,83 +169,96 @@ def of_ratings(tables: Mapping[str, list[Ranking]]) -> Iterator[Metric]:
         match = _CONFIG.match(config)
         values = [config, match["board"] if match else config, match["players"] if match else ""]
         best.add_metric(values, champion.elo)
-        doubt.add_metric(values, champion.stderr)
+        uncertainty.add_metric(values, champion.stderr)
         games.add_metric(values, champion.games)
-    return iter((best, doubt, games))
+    return iter((best, uncertainty, games))
 
 
 def of_node(services: Services) -> Iterator[Metric]:
-    """What this replica and its process say of themselves."""
-    now = services.replica.status()
+    """Yield the metrics of this node's replica and process."""
+    status = services.replica.status()
     agent = services.agent()
-    yield gauge("is_leader", "1 on the node that leads", float(now.role == "leader"))
-    yield gauge("node_alive", "1 while this node's replica works", float(now.halted is None))
+    yield gauge("is_leader", "1 if this node is the Raft leader", float(status.role == "leader"))
+    yield gauge("node_alive", "1 if this node's replica is running", float(status.halted is None))
     yield gauge(
-        "orchestrator_uptime_seconds", "Since the process began", services.monotonic_s() - services.process.started_s
+        "orchestrator_uptime_seconds",
+        "Time since the node process started",
+        services.monotonic_s() - services.process.started_s,
     )
-    yield gauge("raft_term", "Term", now.term)
-    yield gauge("raft_commit_index", "Committed index known here", now.commit)
-    yield gauge("raft_applied_index", "Applied index", now.applied)
-    yield gauge("raft_voters", "Voters", len(now.voters))
-    yield gauge("raft_voters_heard", "Voters heard lately", len(now.voters_heard))
-    yield gauge("raft_leader_contact_age_seconds", "Since the last word of the leader", now.contact_age_ms / 1000)
-    yield gauge("replica_ready", "1 when this replica has caught up", float(now.ready))
-    yield gauge("agent_healthy", "1 while this node's executor works", float(agent.healthy))
-    yield gauge("agent_takes_work", "1 while this node takes work", float(agent.healthy and not agent.not_ready))
-    yield gauge("agent_jobs_active", "Jobs this node's executor holds", agent.jobs_active)
-    yield labelled("loop_age_seconds", "Since a loop last turned", "loop", services.process.loop_ages())
+    yield gauge("raft_term", "Current Raft term", status.term)
+    yield gauge("raft_commit_index", "Highest committed Raft log index known to this node", status.commit)
+    yield gauge("raft_applied_index", "Highest Raft log index applied on this node", status.applied)
+    yield gauge("raft_voters", "Number of Raft voters", len(status.voters))
+    yield gauge("raft_voters_heard", "Voters that were recently in contact with this node", len(status.voters_heard))
+    yield gauge(
+        "raft_leader_contact_age_seconds", "Time since the last contact with the leader", status.contact_age_ms / 1000
+    )
+    yield gauge("replica_ready", "1 if this replica has caught up with the Raft log", float(status.ready))
+    yield gauge("agent_healthy", "1 if this node's agent is healthy", float(agent.healthy))
+    yield gauge("agent_takes_work", "1 if this node accepts jobs", float(agent.healthy and not agent.not_ready))
+    yield gauge("agent_jobs_active", "Active jobs on this node's agent", agent.jobs_active)
+    yield labelled(
+        "loop_age_seconds", "Time since a background loop's last iteration", "loop", services.process.loop_ages()
+    )
     loops = services.process.loops()
     yield labelled(
-        "loop_success_ratio", "Share of good runs", "loop", {k: v.success_rate / 100 for k, v in loops.items()}
+        "loop_success_ratio",
+        "Fraction of a background loop's runs that succeeded",
+        "loop",
+        {loop_name: loop_status.success_rate / 100 for loop_name, loop_status in loops.items()},
     )
     for name, value in services.process.counters().items():
         if name.endswith("_total"):
-            yield counter(name.removesuffix("_total"), "Counted by this node", value)
+            yield counter(name.removesuffix("_total"), "Internal counter of this node", value)
         else:
-            yield gauge(name, "Measured by this node", value)
+            yield gauge(name, "Internal gauge of this node", value)
 
 
 def of_machine(disk: Disk, floor: DiskFloor) -> Iterator[Metric]:
-    """The machine of this node, with everything that runs there."""
+    """Yield resource metrics for this node's whole machine, including usage by other processes."""
     memory, times = psutil.virtual_memory(), psutil.cpu_times()
-    yield gauge("machine_cpus", "Processors", psutil.cpu_count() or 1)
+    yield gauge("machine_cpus", "Number of logical CPUs", psutil.cpu_count() or 1)
     busy_s = sum(getattr(times, part, 0.0) for part in _BUSY)
-    yield counter("machine_cpu_busy_seconds", "Time in which processors worked, of all together", busy_s)
-    yield gauge("machine_memory_bytes", "Memory", memory.total)
-    yield gauge("machine_memory_available_bytes", "Memory that programs can still get", memory.available)
-    yield gauge("machine_disk_bytes", "The disk with this node's data directory", disk.total_bytes)
-    yield gauge("machine_disk_free_bytes", "Free space there", disk.free_bytes)
+    yield counter("machine_cpu_busy_seconds", "Busy time summed over all CPUs", busy_s)
+    yield gauge("machine_memory_bytes", "Total memory of the machine", memory.total)
+    yield gauge("machine_memory_available_bytes", "Memory available to processes", memory.available)
+    yield gauge("machine_disk_bytes", "Size of the disk that holds this node's data directory", disk.total_bytes)
+    yield gauge("machine_disk_free_bytes", "Free space on the disk that holds the data directory", disk.free_bytes)
     yield gauge(
-        "machine_disk_floor_bytes", "Free space under which this node takes no work", floor.of(disk.total_bytes)
+        "machine_disk_floor_bytes", "Free disk space below which this node accepts no jobs", floor.of(disk.total_bytes)
     )
 
 
 def of_gpus(gpus: Sequence[Telemetry]) -> Iterator[Metric]:
-    """This node's GPUs, each under its UUID. What a device does not say is left out."""
+    """Yield metrics for this node's GPUs, labelled by UUID. Values that a GPU does not report are omitted."""
 
-    def each(name: str, text: str, value: Callable[[Telemetry], float | None]) -> Metric:
-        family = GaugeMetricFamily(f"ringrift_gpu_{name}", text, labels=["gpu"])
+    def each(name: str, help_text: str, value: Callable[[Telemetry], float | None]) -> Metric:
+        family = GaugeMetricFamily(f"ringrift_gpu_{name}", help_text, labels=["gpu"])
         for device in gpus:
-            found = value(device)
-            if found is not None:
-                family.add_metric([device.gpu.uuid], found)
+            sample = value(device)
+            if sample is not None:
+                family.add_metric([device.gpu.uuid], sample)
         return family
 
-    def read(name: str, text: str, value: Callable[[GpuReading], float | None]) -> Metric:
-        return each(name, text, lambda device: value(device.reading) if device.reading else None)
+    def read(name: str, help_text: str, value: Callable[[GpuReading], float | None]) -> Metric:
+        return each(name, help_text, lambda device: value(device.reading) if device.reading else None)
 
-    yield each("healthy", "1 while the device has no fault", lambda device: float(not device.gpu.fault))
-    yield each("memory_bytes", "Memory", lambda device: device.gpu.memory_bytes)
-    yield read("memory_used_bytes", "Memory in use", lambda reading: reading.used_bytes)
-    yield each("memory_foreign_bytes", "Memory of programs of nobody here", lambda device: device.foreign_bytes)
-    yield each("memory_settling", "1 while an ended job's memory is awaited", lambda device: float(device.settling))
-    yield read("busy_ratio", "Share of time with work", lambda reading: _ratio(reading.utilization_percent))
-    yield read("temperature_celsius", "Temperature", lambda reading: reading.temperature_c)
-    yield read("power_watts", "Power drawn", lambda reading: reading.power_w)
-    yield each("power_limit_watts", "Power limit", lambda device: device.gpu.power_limit_w or None)
+    yield each("healthy", "1 if the GPU has no fault", lambda device: float(not device.gpu.fault))
+    yield each("memory_bytes", "Total GPU memory", lambda device: device.gpu.memory_bytes)
+    yield read("memory_used_bytes", "GPU memory in use", lambda reading: reading.used_bytes)
+    yield each("memory_foreign_bytes", "GPU memory used by non-cluster processes", lambda device: device.foreign_bytes)
+    yield each(
+        "memory_settling",
+        "1 while waiting for a finished job's GPU memory to be freed",
+        lambda device: float(device.settling),
+    )
+    yield read("busy_ratio", "GPU utilization, from 0 to 1", lambda reading: _ratio(reading.utilization_percent))
+    yield read("temperature_celsius", "GPU temperature", lambda reading: reading.temperature_c)
+    yield read("power_watts", "GPU power draw", lambda reading: reading.power_w)
+    yield each("power_limit_watts", "GPU power limit", lambda device: device.gpu.power_limit_w or None)
     yield read("ecc_errors", "Uncorrected memory errors since the last reset", lambda reading: reading.ecc_errors)
-    yield read("slowed", "1 while the hardware slows its clocks down", lambda reading: float(bool(reading.slowdown)))
-    yield read("processes", "Programs that use it", lambda reading: len(reading.processes))
+    yield read("slowed", "1 if the hardware is throttling the GPU", lambda reading: float(bool(reading.slowdown)))
+    yield read("processes", "Processes using the GPU", lambda reading: len(reading.processes))
 
 
 def _ratio(percent: int | None) -> float | None:
@@ -235,35 +266,35 @@ def _ratio(percent: int | None) -> float | None:
 
 
 def of_routes(services: Services) -> Iterator[Metric]:
-    """Requests, by route and status, and how long they took."""
-    requests = CounterMetricFamily("ringrift_api_requests", "Requests answered", labels=["method", "path", "status"])
-    times = HistogramMetricFamily("ringrift_api_seconds", "Time to the answer", labels=["method", "path"])
+    """Yield HTTP request counts by route and status, and request latencies."""
+    requests = CounterMetricFamily("ringrift_api_requests", "HTTP requests served", labels=["method", "path", "status"])
+    latencies = HistogramMetricFamily("ringrift_api_seconds", "HTTP request latency", labels=["method", "path"])
     for meter in services.load.meters.values():
         labels = [meter.method, meter.path]
         for status, count in meter.by_status.items():
             requests.add_metric([*labels, str(status)], count)
         buckets: list[tuple[str, float]] = []
-        running = 0
+        cumulative_count = 0
         for bound_s, count in zip((*map(str, BOUNDS), "+Inf"), meter.buckets, strict=True):
-            running += count
-            buckets.append((bound_s, running))
-        times.add_metric(labels, buckets, meter.seconds)
+            cumulative_count += count
+            buckets.append((bound_s, cumulative_count))
+        latencies.add_metric(labels, buckets, meter.seconds)
     yield requests
-    yield times
-    refusals = CounterMetricFamily("ringrift_auth_refused", "Requests refused for their token", labels=["reason"])
+    yield latencies
+    refusals = CounterMetricFamily("ringrift_auth_refused", "Requests denied by token checks", labels=["reason"])
     for reason in ("missing", "unknown", "over", "scope", "forbidden"):
         refusals.add_metric([reason], services.authorizer.refused[reason] if services.authorizer else 0)
     yield refusals
-    yield gauge("api_streams_open", "Streams open now", services.load.streams)
+    yield gauge("api_streams_open", "Open streaming responses", services.load.streams)
 
 
 @router.get("/metrics", dependencies=[READ], responses=produces({"text/plain": "The Prometheus text format."}))
 async def metrics(call: CurrentCall) -> Response:
-    """Numbers for Prometheus.
+    """Get metrics in the Prometheus text format.
 
-    Counters of the cluster, of this replica, its machine, and its HTTP port.
+    The metrics cover the cluster and this node's replica, machine and HTTP API.
 
-    Those of the cluster are left out while this node has no state to read them from; its own are always there.
+    Cluster metrics are omitted while this node cannot read the cluster state. Node metrics are always included.
     """
     services = call.services
     registry = CollectorRegistry(auto_describe=False)
@@ -279,21 +310,21 @@ async def metrics(call: CurrentCall) -> Response:
 
 
 async def _of_state(call: Call) -> tuple[Metric, ...]:
-    """What the replicated state says; nothing when it cannot be read."""
+    """Return the metrics derived from the cluster state, or none if the state cannot be read."""
 
     def ask(state: State) -> tuple[Overview, tuple[Alarm, ...], list[ConfigResults], dict[str, dict[str, str]]]:
-        view = queries.overview(state)
-        rated = list(view.champions)[:RATED_CONFIGS]
-        trainings = {name: last_metrics(state, name) for name in rated}
-        return view, all_alarms(state), [table_of(state, name) for name in rated], trainings
+        overview = queries.overview(state)
+        rated_configs = list(overview.champions)[:RATED_CONFIGS]
+        training_metrics = {name: last_metrics(state, name) for name in rated_configs}
+        return overview, all_alarms(state), [table_of(state, name) for name in rated_configs], training_metrics
 
     try:
         async with asyncio.timeout(READ_S):
-            view, worries, tables, trainings = await read_state(call, ask, View())
+            overview, alarms, tables, training_metrics = await read_state(call, ask, View())
     except (ReplicaError, TimeoutError):
         return ()
     ratings = {table.config: await call.services.ratings.of(table) for table in tables}
-    return (*of_cluster(view, worries), *of_learning(trainings, worries), *of_ratings(ratings))
+    return (*of_cluster(overview, alarms), *of_learning(training_metrics, alarms), *of_ratings(ratings))
 
 
 def _disk_of(directory: Path) -> Disk:

@@ -1,4 +1,4 @@
-"""Models and their champions: list, show, keep, make again, promote, roll back."""
+"""Routes that list, show, pin, reproduce, promote and roll back models."""
 
 from __future__ import annotations
 
@@ -46,51 +46,57 @@ MAX_OPPONENTS = 30
 
 @router.get("/models", dependencies=[READ])
 def listing(state: CurrentState, query: Query[ModelFilter]) -> ModelList:
-    """Models, newest first."""
+    """List models, newest first."""
     check_status(query.status, ModelStatus)
-    rows, after = page_of(
-        state.models, query, lambda row: query.config in ("", row.config) and query.status in ("", row.status)
+    models, after = page_of(
+        state.models, query, lambda model: query.config in ("", model.config) and query.status in ("", model.status)
     )
-    return ModelList(rows, dict(state.index.champions), after)
+    return ModelList(models, dict(state.index.champions), after)
 
 
 @router.get("/models/{digest}", dependencies=[READ])
 def show(state: CurrentState, digest: str, query: Query[ModelQuery]) -> ModelView:
-    """One model, its gauntlets, and where it comes from.
+    """Get a model, its gating matches and its provenance.
 
-    It is named by its sha256 or the first digits of that, as `g12`, or as `champion`. The derivation has the code,
-    parameters, games and machine time of its training; it stays when these are deleted.
+    Identify the model by its SHA-256 digest or a prefix of it, by generation (such as `g12`), or as `champion`. The
+    `derivation` field records the code, parameters, games and machine time used to train the model. This record is kept
+    even after the code and games are deleted.
     """
-    row = state.models[named_model(state, digest, query.config)]
-    derivation = lineage.of_model(state, row.digest)
-    gauntlets = [state.gauntlets[name] for name in state.index.tests.get(row.digest, ())]
+    model = state.models[named_model(state, digest, query.config)]
+    derivation = lineage.of_model(state, model.digest)
+    gauntlets = [state.gauntlets[name] for name in state.index.tests.get(model.digest, ())]
     opponents = (model_of(test.spec.opponent) for test in gauntlets)
-    met = _met(state, row)
-    names = short_names(state, (row.digest, row.parent, *opponents, *(model_of(one.player) for one in met)), derivation)
-    return ModelView(row, gauntlets, derivation, names, reproductions.missing(state, row), met)
+    opponent_results = _met(state, model)
+    names = short_names(
+        state,
+        (model.digest, model.parent, *opponents, *(model_of(opponent.player) for opponent in opponent_results)),
+        derivation,
+    )
+    return ModelView(model, gauntlets, derivation, names, reproductions.missing(state, model), opponent_results)
 
 
-def _met(state: State, row: Model) -> list[Opponent]:
-    """Whom a model has met, however it was played."""
-    standings = state.index.standings.get(state.index.game_of(row.config), {})
-    # The key has both players, so the other pairs, of which there are many, cost next to nothing.
-    rows = [standings[key] for key in standings if row.digest in key and standings[key].tally]
-    rows.sort(key=lambda one: -games_of(one.tally))
-    found = []
-    for one in rows[:MAX_OPPONENTS]:
-        result = MatchResult(one.a, one.b, one.tally, one.histogram)
-        ours = result if model_of(one.a) == row.digest else flipped(result)
-        shown = difference(sample_of(ours.tally, ours.histogram), INTERVAL_ERROR)
-        figures = (round(x, 1) for x in (shown.elo, shown.low, shown.high))
-        found.append(Opponent(ours.b, *score_of(ours.tally), *figures))
-    return found
+def _met(state: State, model: Model) -> list[Opponent]:
+    """Return a model's results against its most frequent opponents, whichever search settings it played with."""
+    standings = state.index.standings.get(state.index.game_of(model.config), {})
+    # Each key contains both players, so the many unrelated pairs can be skipped cheaply.
+    pairings = [standings[key] for key in standings if model.digest in key and standings[key].tally]
+    pairings.sort(key=lambda pairing: -games_of(pairing.tally))
+    opponents = []
+    for pairing in pairings[:MAX_OPPONENTS]:
+        result = MatchResult(pairing.a, pairing.b, pairing.tally, pairing.histogram)
+        own_result = result if model_of(pairing.a) == model.digest else flipped(result)
+        elo_difference = difference(sample_of(own_result.tally, own_result.histogram), INTERVAL_ERROR)
+        elo_values = (round(x, 1) for x in (elo_difference.elo, elo_difference.low, elo_difference.high))
+        opponents.append(Opponent(own_result.b, *score_of(own_result.tally), *elo_values))
+    return opponents
 
 
 @router.post("/models/keep", dependencies=[ADMIN])
 async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
-    """Keep a model and what making it again needs, or no longer.
+    """Pin or unpin a model and the data needed to reproduce it.
 
-    These are the item that made it, the files that this read, and the version of its code. Retention passes them over.
+    The data consists of the work item that trained the model, that item's input artifacts, and the code version. Pinned
+    data is exempt from retention limits.
     """
     model = await read_state(call, lambda state: named_model(state, body.model, body.config))
     return await commit(call, KeepModel(model=model, keep=body.keep, reason=body.reason))
@@ -98,47 +104,48 @@ async def keep(call: CurrentCall, body: Body[Keeping]) -> Outcome:
 
 @router.post("/models/reproduce", dependencies=[SUBMIT])
 async def reproduce(call: CurrentCall, body: Body[Remaking]) -> Remade:
-    """Train a model again.
+    """Retrain a model to reproduce it.
 
-    The same version of the code, template, parameters, inputs and seed; refused with what has been deleted. The new
-    training does not count in the loop of its config, and its model is only a file unless `candidate` is set.
+    The new job uses the same code version, template, parameters, inputs and seed. The request is rejected, with a list
+    of what is missing, if any of these were deleted. The job does not count toward the config's training pipeline. Its
+    output is stored only as an artifact unless `candidate` is set.
     """
 
     def ask(state: State) -> tuple[Model, int, list[str]]:
-        row = state.models[named_model(state, body.model, body.config)]
-        return row, seed_of(row.work), changed_since(state, row)
+        model = state.models[named_model(state, body.model, body.config)]
+        return model, seed_of(model.work), changed_since(state, model)
 
-    row, seed, notes = await read_state(call, ask)
-    # The same for a request that is repeated.
-    made_up = (call.header(REQUEST_ID) or call.services.new_id())[-8:]
-    name = body.work_id or f"reproduction-{row.config}-g{row.generation}-{made_up}"
-    command = ReproduceModel(model=row.digest, work=name, seed=seed, candidate=body.candidate)
-    done = await commit(call, command)
-    return Remade(name, done.result["status"], notes, done.index)
+    model, seed, notes = await read_state(call, ask)
+    # Derive the suffix from the request ID so that a retried request gets the same work item ID.
+    id_suffix = (call.header(REQUEST_ID) or call.services.new_id())[-8:]
+    name = body.work_id or f"reproduction-{model.config}-g{model.generation}-{id_suffix}"
+    command = ReproduceModel(model=model.digest, work=name, seed=seed, candidate=body.candidate)
+    outcome = await commit(call, command)
+    return Remade(name, outcome.result["status"], notes, outcome.index)
 
 
-def changed_since(state: State, row: Model) -> list[str]:
-    """What a training that runs again finds otherwise than the first one did, a sentence each."""
-    made = lineage.maker_of(state, row)
-    if made is None:
+def changed_since(state: State, model: Model) -> list[str]:
+    """Return one message for each way in which retraining a model would differ from the original training job."""
+    origin = lineage.maker_of(state, model)
+    if origin is None:
         return []
-    work, job = made
+    work, job = origin
     name = work.spec.template
     template, setting = state.template(name), state.settings.get(f"template/{name}")
     notes = []
     if setting is not None and setting.at_ms > job.granted_at_ms:
-        notes.append(f"template/{name} was changed since; the present one runs")
+        notes.append(f"template/{name} has changed since the original job; the current template will be used")
     if template is not None and not job.version and (version := project_versions.run_by(state, job)):
-        notes.append(f"its code is that of the node that runs it; the first time that was {version}")
+        notes.append(f"the job will use the code installed on its node; the original job used {version}")
     return notes
 
 
 @router.post("/models/promote", dependencies=[ADMIN], responses=refuses(Code.EVIDENCE))
 async def promote(call: CurrentCall, body: Body[Promotion]) -> Outcome:
-    """Make a model the champion, with a reason.
+    """Manually promote a model to champion.
 
-    An operator's word against any verdict: from feature level 2 on also for a rejected model. The reason is kept as
-    the evidence and stands in the event.
+    A manual promotion overrides any gating decision. From feature level 2, even a rejected model can be promoted. The
+    `reason` is stored as the evidence for the promotion and appears in the event.
     """
     evidence = Evidence(kind="operator", note=body.reason)
     model, champion = await _model_and_champion(call, body)
@@ -148,7 +155,7 @@ async def promote(call: CurrentCall, body: Body[Promotion]) -> Outcome:
 
 @router.post("/models/rollback", dependencies=[ADMIN])
 async def rollback(call: CurrentCall, body: Body[Rollback]) -> Outcome:
-    """Put a former champion back."""
+    """Restore a previous champion."""
     model, champion = await _model_and_champion(call, body)
     previous = body.previous or champion
     if not previous:
@@ -158,7 +165,7 @@ async def rollback(call: CurrentCall, body: Body[Rollback]) -> Outcome:
 
 
 async def _model_and_champion(call: Call, body: Promotion) -> tuple[str, str]:
-    """The sha256 of the model that a body names, and that of the champion or an empty text."""
+    """Return the digests of the requested model and the current champion. The latter is empty if there is none."""
 
     def ask(state: State) -> tuple[str, str]:
         return Roster(state, body.config).model(body.model), state.index.champions.get(body.config, "")

@@ -1,4 +1,4 @@
-"""Orphans: stored files of another cluster that this cluster does not list."""
+"""Routes for orphans: stored files from another cluster that are not registered in this cluster."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ router = APIRouter(tags=["sync"], route_class=ApiRoute)
 
 @router.get("/sync/orphans", dependencies=[READ], responses=refuses("unreachable"))
 async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
-    """List the files of other clusters that this node keeps.
+    """List the files from other clusters that this node stores.
 
-    Use `POST /relay/forward` to query another node. A bucket is listed by the node that audits it.
+    Use `POST /relay/forward` to query another node. To list a bucket, query the node that audits it.
     """
     holder = _holder(call, query.holder or call.services.replica.status().node_id)
     if holder is None:
@@ -51,10 +51,10 @@ async def orphans(call: CurrentCall, query: Query[OrphanQuery]) -> OrphanPage:
 
 @router.post("/sync/orphans/register", dependencies=[ADMIN])
 async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcomes:
-    """Register files of another cluster.
+    """Register files from another cluster as artifacts.
 
-    Each result is false if the file was already listed. The holders take the files back into their stores within
-    seconds.
+    Each result is false if the file was already registered. Within seconds, the nodes that have the files restore them
+    to their artifact stores.
     """
     for reason in (await too_early(call, body.files[:1])).values():
         raise Problem(Code.INVALID, reason)
@@ -63,15 +63,15 @@ async def register(call: CurrentCall, body: Body[OrphanRegistration]) -> Outcome
 
 @router.post("/sync/orphans/purge", dependencies=[ADMIN], responses=refuses("unreachable"))
 async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
-    """Delete files of other clusters from this node or its bucket.
+    """Delete files from other clusters that are stored on this node or in its bucket.
 
-    Files that the cluster lists are never deleted.
+    Files that are registered in this cluster are never deleted.
     """
     holder = _holder(call, body.holder)
     if holder is None:
-        raise Problem(Code.NOT_FOUND, f"this node keeps no orphans for {body.holder!r}; see GET /sync/orphans")
+        raise Problem(Code.NOT_FOUND, f"this node manages no orphaned files for {body.holder!r}; see GET /sync/orphans")
     await record_act(call, "purge orphans", body.holder)
-    # The node checks with its own token that the files are unlisted.
+    # The node uses its own token, not the caller's, to verify that the files are unregistered.
     on_behalf.set("")
     with _bucket_errors():
         return PurgedOrphans(await holder.purge(body.digests))
@@ -81,11 +81,12 @@ async def purge(call: CurrentCall, body: Body[OrphanPurge]) -> PurgedOrphans:
 async def claim_bucket(call: CurrentCall, body: Body[BucketClaim]) -> ClaimedBucket:
     """Take over this node's bucket from another cluster.
 
-    The other cluster can no longer write to it. Its files are kept as orphans unless this cluster lists them.
+    The other cluster can no longer write to the bucket. Its files are kept as orphans unless they are registered in
+    this cluster.
     """
     node = call.services.files.orphans()
     if node is None or node.bucket is None or node.bucket.name != body.holder:
-        raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; see its setting object_store")
+        raise Problem(Code.NOT_FOUND, f"this node has no access to {body.holder!r}; check its `object_store` setting")
     await record_act(call, "claim bucket", body.holder)
     with _bucket_errors():
         await node.bucket.take_over()

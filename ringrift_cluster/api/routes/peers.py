@@ -1,4 +1,4 @@
-"""Nodes and their GPUs: status, heartbeats, and taking a GPU out of placement."""
+"""Routes for node and GPU status, heartbeats, and draining individual GPUs."""
 
 from __future__ import annotations
 
@@ -38,33 +38,34 @@ gpus_router = APIRouter(tags=["gpus"], route_class=ApiRoute)
 
 @gpus_router.get("/gpus", dependencies=[READ])
 def list_gpus(state: CurrentState, query: Query[OfNode]) -> GpuList:
-    """All GPUs.
+    """List all GPUs.
 
-    As their nodes told them last; load and heat in coarse steps. Each node's `/metrics` has them in full.
+    The values are those last reported by each node, with utilization and temperature rounded to coarse steps. Exact
+    values are available from each node's `/metrics`.
     """
-    found: list[GpuView] = []
-    offered = 0
+    gpus: list[GpuView] = []
+    available_count = 0
     for peer in state.peers.values():
         if query.node_id not in ("", peer.peer):
             continue
         drains = {drain.gpu: drain for drain in peer.gpu_drains}
         jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer.peer)]
-        takes_work = peer.status == "alive" and not peer.draining and not peer.facts.not_ready
+        schedulable = peer.status == "alive" and not peer.draining and not peer.facts.not_ready
         for gpu in peer.facts.gpus:
-            on_it = [job.job for job in jobs if gpu.uuid in job.gpus]
+            job_ids = [job.job for job in jobs if gpu.uuid in job.gpus]
             drain = drains.get(gpu.uuid)
             reason = (drain.reason or "by an operator") if drain else ""
-            left_ms = max(drain.until_ms - state.now_ms, 1) if drain and drain.until_ms else 0
-            found.append(GpuView(peer.peer, peer.status, gpu, on_it, reason, left_ms))
-            offered += takes_work and not gpu.fault and drain is None
-    return GpuList(found, len(found), offered)
+            drain_remaining_ms = max(drain.until_ms - state.now_ms, 1) if drain and drain.until_ms else 0
+            gpus.append(GpuView(peer.peer, peer.status, gpu, job_ids, reason, drain_remaining_ms))
+            available_count += schedulable and not gpu.fault and drain is None
+    return GpuList(gpus, len(gpus), available_count)
 
 
 @gpus_router.post("/admin/gpus/drain", dependencies=[ADMIN])
 async def drain(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
-    """Take one GPU out of placement.
+    """Drain one GPU.
 
-    It gets no new job; what runs on it goes on, and the node's other GPUs are not touched.
+    No new jobs are scheduled on the GPU. Its running jobs continue, and the node's other GPUs are unaffected.
     """
     for_ms = round(body.for_seconds * 1000)
     command = DrainGpu(peer=body.node_id, gpu=body.gpu, drain=True, reason=body.reason, for_ms=for_ms)
@@ -73,9 +74,10 @@ async def drain(call: CurrentCall, body: Body[DrainedGpu]) -> Outcome:
 
 @gpus_router.post("/admin/gpus/undrain", dependencies=[ADMIN])
 async def undrain(call: CurrentCall, body: Body[UndrainedGpu]) -> Outcome:
-    """Put one GPU back into placement.
+    """Resume scheduling jobs on a drained GPU.
 
-    Also one that its node doubted. A fault that the node still sees keeps it out all the same.
+    This also applies to a GPU that its node drained as suspect. The GPU stays unavailable while the node still detects
+    a fault.
     """
     return await commit_once(call, DrainGpu(peer=body.node_id, gpu=body.gpu, drain=False), body.request_id)
 
@@ -85,49 +87,56 @@ router = APIRouter(tags=["peers"], route_class=ApiRoute)
 
 @router.get("/peers", dependencies=[READ])
 def listing(state: CurrentState, query: Query[PeerFilter]) -> PeerList:
-    """All known nodes."""
+    """List all known nodes."""
     check_status(query.status, PeerStatus)
-    rows, after = page_of(state.peers, query, lambda row: query.status in ("", row.status))
+    peers, after = page_of(state.peers, query, lambda peer: query.status in ("", peer.status))
     alive = state.index.peers_by_status[PeerStatus.ALIVE]
-    return PeerList(sorted(rows, key=lambda row: row.peer), alive, len(state.peers), after)
+    return PeerList(sorted(peers, key=lambda peer: peer.peer), alive, len(state.peers), after)
 
 
 @router.get("/peers/{peer_id:any}/gpus", dependencies=[READ], responses=refuses("unreachable"))
 async def gpu_use(call: CurrentCall, peer_id: str) -> GpuUses | Response:
-    """What jobs take of the memory of a node's GPUs.
+    """Get the GPU memory usage of each job on a node.
 
-    As of its last look, at most a minute ago. GPUs that do not tell it, such as those of Macs, are left out.
+    The values come from the node's latest GPU scan, which is at most one minute old. GPUs that do not report memory
+    usage, such as those in Macs, are omitted.
     """
     if is_other_node(call, peer_id) and RELAYED_CALLER not in call.scope:
         if await read_state(call, lambda state: state.host(peer_id)) is not None:
-            return GpuUses([])  # it has no agent of its own that could be asked
+            return GpuUses([])  # An SSH host has no agent to query.
         return as_response(await forward_request(call, peer_id, ForwardedRequest("GET", f"/peers/{peer_id}/gpus")))
     uses = [
-        answer_from(GpuUse, one, one.gpu, one.reading, gpu=one.gpu.uuid, jobs=dict(one.jobs))
-        for one in call.services.gpus()
-        if one.reading is not None
+        answer_from(
+            GpuUse, telemetry, telemetry.gpu, telemetry.reading, gpu=telemetry.gpu.uuid, jobs=dict(telemetry.jobs)
+        )
+        for telemetry in call.services.gpus()
+        if telemetry.reading is not None
     ]
     return GpuUses(uses)
 
 
 @router.get("/peers/{peer_id:any}", dependencies=[READ])
 def show(state: CurrentState, peer_id: str, query: Query[View]) -> PeerView:
-    """One node, its jobs, why it gets no more work, and the files that would be lost with it."""
-    row = state.peers.get(peer_id)
-    if row is None:
-        raise Problem(Code.NOT_FOUND, f"no peer {peer_id!r} is known; a dead one is forgotten after its retention")
+    """Get a node, its jobs, the reason it receives no more work, and the artifacts stored only on it."""
+    peer = state.peers.get(peer_id)
+    if peer is None:
+        raise Problem(
+            Code.NOT_FOUND, f"no peer {peer_id!r} is known; dead nodes are removed after the retention period"
+        )
     jobs = [state.jobs[name] for name in state.index.live_jobs_of(peer_id)]
     copies = last_copies.summarize(state, peer_id, last_copies.on_node(state, peer_id))
-    return PeerView(row, jobs, Reasons(state).of_node(row), copies)
+    return PeerView(peer, jobs, Reasons(state).of_node(peer), copies)
 
 
 @router.post("/heartbeat", dependencies=[NODE], responses=refuses(Code.STALE_INCARNATION))
 async def heartbeat(call: CurrentCall, body: Body[Beat]) -> Taken:
-    """A node's sign of life.
+    """Record a node's heartbeat.
 
-    JSON, or msgpack with `Content-Type: application/msgpack`. Answered once it was applied.
+    The body is JSON, or msgpack with `Content-Type: application/msgpack`. The response is sent after the heartbeat has
+    been applied.
 
-    `not_found` asks the node to join again; `stale_incarnation` tells it that a newer process has replaced it.
+    The error `not_found` means that the node must join again. `stale_incarnation` means that a newer process has
+    replaced the sender.
     """
     if (authorizer := call.services.authorizer) is not None:
         authorizer.authorize_command(call.caller, RecordHeartbeats((body,)))

@@ -1,4 +1,4 @@
-"""The data pipeline: what each stage of each config does or waits for."""
+"""Route that reports the status of each stage of every config's training pipeline."""
 
 from __future__ import annotations
 
@@ -24,30 +24,30 @@ router = APIRouter(tags=["status"], route_class=ApiRoute)
 
 @router.get("/pipeline/status", dependencies=[READ])
 async def status(call: CurrentCall, query: Query[View]) -> PipelineStatus:
-    """What each stage of the loop does or waits for.
+    """Get the status of each training pipeline stage.
 
-    Selfplay, the steps between, training and evaluation, in this order, for every config.
+    For every config, the stages are listed in order: self-play, preprocessing, training and evaluation.
     """
 
-    # A turn of placement is asked once, and not for each game.
-    reasons_of = cache(Reasons)
+    # Cache `Reasons` so that the scheduling pass is computed once, not once per config.
+    cached_reasons = cache(Reasons)
 
     def of(state: State, key: str) -> Pipeline | None:
         config = state.config(key)
         if config is None:
             return None
-        return call.services.pipelines.get(state, key, lambda: pipeline(state, key, config, reasons_of(state)))
+        return call.services.pipelines.get(state, key, lambda: pipeline(state, key, config, cached_reasons(state)))
 
-    found = await read_each(call, lambda state: [*state.configs()], of, query)
-    return PipelineStatus([one for one in found if one is not None])
+    pipelines = await read_each(call, lambda state: [*state.configs()], of, query)
+    return PipelineStatus([entry for entry in pipelines if entry is not None])
 
 
-#: the newest models of a config that are looked at
+#: Number of a config's newest models that are checked for a failed gating match.
 MAX_MODELS = 16
 
 
 def pipeline(state: State, key: str, config: GameConfig, reasons: Reasons) -> Pipeline:
-    """The stages in the order in which a game goes through them."""
+    """Return the status of a config's stages, in pipeline order."""
     names = ["selfplay", *(step.name for step in config.steps), "training", "evaluation"]
     if not queries.champion(state, key):
         names = ["initial", *names]
@@ -58,15 +58,15 @@ def _stage(state: State, key: str, config: GameConfig, name: str, reasons: Reaso
     running = sum(state.index.open_items(name, key, status) for status in LIVE_WORK)
     pending = state.index.open_items(name, key, WorkStatus.PENDING)
     if running:
-        said = f"{running} running"
+        summary = f"{running} running"
     elif pending and (group := state.index.group(name, key)) is not None:
-        first = next(work for _, _, work in group.queue)
-        said = f"{first}: {reasons.of_item(state.work[first]).sentence}"
+        first_item = next(work for _, _, work in group.queue)
+        summary = f"{first_item}: {reasons.of_item(state.work[first_item]).sentence}"
     else:
-        said = idle_stage(state, key, config, name)
-    # Of what a program said when it failed, the first line tells what is wrong.
-    said = said.partition("\n")[0]
+        summary = idle_stage(state, key, config, name)
+    # Keep only the first line of a job's error output, which summarizes the failure.
+    summary = summary.partition("\n")[0]
     if name == "evaluation" and (failed := next(untested(state, key, MAX_MODELS), None)):
-        why = failed.reason.partition("\n")[0][:300]
-        said += f"; the last test of {failed.digest[:12]} failed and is repeated after a while: {why}"
-    return StageView(name, running, pending, said)
+        failure_reason = failed.reason.partition("\n")[0][:300]
+        summary += f"; the last gating match of {failed.digest[:12]} failed and will be retried later: {failure_reason}"
+    return StageView(name, running, pending, summary)

@@ -1,4 +1,4 @@
-"""Projects whose code travels to the nodes: their versions, and the one that new jobs run."""
+"""Routes that list and add project code versions, and select the version that new jobs run."""
 
 from __future__ import annotations
 
@@ -27,35 +27,35 @@ from statemachine.work.project_versions import with_version
 
 router = APIRouter(tags=["projects"], route_class=ApiRoute)
 
-#: jobs of a version that are named
+#: Maximum number of jobs listed per code version.
 MAX_JOBS = 20
 
 
 @router.get("/projects", dependencies=[READ])
 def listing(state: CurrentState, query: Query[View]) -> ProjectList:
-    """Projects and the versions of their code.
+    """List projects and their code versions.
 
-    With the jobs that run each, and the nodes that have it ready.
+    Each version includes the jobs that are running it and the nodes on which it is ready to run.
     """
     jobs: dict[str, list[str]] = defaultdict(list)
     for names in state.index.live_jobs.values():
         for name in names:
             jobs[state.jobs[name].version or ""].append(name)
-    told: dict[str, dict[str, str]] = defaultdict(dict)
+    setup_errors: dict[str, dict[str, str]] = defaultdict(dict)
     for name, peer in state.peers.items():
-        for program, why in (peer.programs or {}).items():
-            told[program][name] = why
+        for digest, error in (peer.programs or {}).items():
+            setup_errors[digest][name] = error
 
-    def view(one: ProjectVersion, project: ProjectVersions) -> VersionView:
-        file = state.artifacts.get(one.digest)
+    def view(version: ProjectVersion, project: ProjectVersions) -> VersionView:
+        artifact = state.artifacts.get(version.digest)
         return VersionView(
-            version=one,
-            selected=one.digest == project.selected,
-            size_bytes=file.size_bytes if file is not None else 0,
-            running=len(jobs[one.digest]),
-            jobs=jobs[one.digest][:MAX_JOBS],
-            ready=[name for name, why in told[one.digest].items() if not why],
-            failed={name: why for name, why in told[one.digest].items() if why},
+            version=version,
+            selected=version.digest == project.selected,
+            size_bytes=artifact.size_bytes if artifact is not None else 0,
+            running=len(jobs[version.digest]),
+            jobs=jobs[version.digest][:MAX_JOBS],
+            ready=[name for name, error in setup_errors[version.digest].items() if not error],
+            failed={name: error for name, error in setup_errors[version.digest].items() if error},
         )
 
     return ProjectList(
@@ -64,7 +64,7 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
                 name=name,
                 checkout=project.checkout,
                 templates=[key for key, template in state.templates().items() if template.project == name],
-                versions=[view(one, project) for one in reversed(project.versions)],
+                versions=[view(version, project) for version in reversed(project.versions)],
             )
             for name, project in state.projects().items()
         ]
@@ -73,9 +73,9 @@ def listing(state: CurrentState, query: Query[View]) -> ProjectList:
 
 @router.post("/projects/add", dependencies=[ADMIN])
 async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
-    """Add a version of a project, which new jobs run from now on.
+    """Add a code version to a project and use it for new jobs.
 
-    Its packed copy was uploaded before, as a file of the kind `project`. Jobs that run stay at their versions.
+    First upload the code archive as an artifact of kind `project`. Running jobs keep their current version.
     """
 
     def change(state: State) -> tuple[str, ProjectVersions]:
@@ -87,9 +87,9 @@ async def add(call: CurrentCall, body: Body[NewVersion]) -> Selected:
 
 @router.post("/projects/select", dependencies=[ADMIN])
 async def select(call: CurrentCall, body: Body[Selection]) -> Selected:
-    """Have new jobs run another version, such as an older one.
+    """Select the code version that new jobs run, for example to roll back.
 
-    One change brings it to all stages. Jobs that run stay at their versions.
+    The change applies to all pipeline stages at the same time. Running jobs keep their current version.
     """
 
     def change(state: State) -> tuple[str, ProjectVersions]:
@@ -100,22 +100,32 @@ async def select(call: CurrentCall, body: Body[Selection]) -> Selected:
 
 
 async def _change(call: Call, change: Callable[[State], tuple[str, ProjectVersions]], request_id: str) -> Selected:
-    """Commit the versions of a project as `change` makes them, unless somebody else changes them meanwhile."""
+    """Commit the project versions that `change` returns, failing if another client modifies them concurrently."""
 
     def ask(state: State) -> tuple[str, ProjectVersions, str, str, int]:
-        project, new = change(state)
-        row, old = state.settings.get(f"project/{project}"), state.project(project)
-        why = versions.problem_with(state, project, new)
-        return project, new, why, old.selected if old is not None else "", row.version if row is not None else 0
+        project, new_versions = change(state)
+        setting, old_versions = state.settings.get(f"project/{project}"), state.project(project)
+        error = versions.problem_with(state, project, new_versions)
+        return (
+            project,
+            new_versions,
+            error,
+            old_versions.selected if old_versions is not None else "",
+            setting.version if setting is not None else 0,
+        )
 
-    # An older view may lack the newest version, or the change that made another one the previous one.
-    project, new, why, previous, expected = await read_state(call, ask, View(consistency=Consistency.LINEARIZABLE))
+    # A stale read could miss the newest version or report the wrong previously selected version.
+    project, new_versions, error, previous, expected_version = await read_state(
+        call, ask, View(consistency=Consistency.LINEARIZABLE)
+    )
     name = f"project/{project}"
-    await check_level(call, name, new)
-    if why:
-        raise Problem(Code.INVALID, f"project {project}: {why}")
-    command = ChangeSetting(name, settings_codec.encode(new), expected_version=expected, by=call.caller.name)
+    await check_level(call, name, new_versions)
+    if error:
+        raise Problem(Code.INVALID, f"project {project}: {error}")
+    command = ChangeSetting(
+        name, settings_codec.encode(new_versions), expected_version=expected_version, by=call.caller.name
+    )
     outcome = await commit_once(call, command, request_id)
-    selected = new.find(new.selected)
-    assert selected is not None  # `problem_with` has found its file
+    selected = new_versions.find(new_versions.selected)
+    assert selected is not None  # `problem_with` has verified that the version exists.
     return Selected(project, selected, previous, outcome.index)

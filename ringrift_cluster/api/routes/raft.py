@@ -1,4 +1,4 @@
-"""The replicated log: who leads, proposals as encoded commands, and the feed for followers."""
+"""Routes for Raft status, proposals of encoded commands, and the replication stream for followers."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from statemachine.commands.base import MAX_COMMAND_BYTES
 from statemachine.errors import UNDECODABLE, Code
 from statemachine.replica import Proposed, ReplicaStatus
 
-#: documented here, answered by the feed's own application
+#: These routes are declared here for the OpenAPI document, but a separate ASGI application serves them.
 feed_router = APIRouter(tags=["feed"], route_class=ApiRoute)
 
 MSGPACK = "application/msgpack"
 
 
 class Passed(Response):
-    """Lets another ASGI application answer, which may ask whether the caller is still let in."""
+    """A response that delegates to another ASGI application and lets it recheck the caller's token."""
 
     def __init__(self, app: AsgiApp, admitted: Callable[[], bool]) -> None:
         super().__init__()
@@ -44,18 +44,18 @@ class Passed(Response):
 
 @feed_router.get(
     "/feed/snapshot",
-    summary="The newest snapshot",
+    summary="Download the latest snapshot",
     dependencies=[NODE],
     responses=produces(
-        {"application/octet-stream": "A snapshot file, verified by its own digest."}, Code.NOT_FOUND, "busy"
+        {"application/octet-stream": "A snapshot file, which includes its own checksum."}, Code.NOT_FOUND, "busy"
     ),
 )
 @feed_router.get(
     "/feed/entries",
-    summary="Committed entries after a position",
+    summary="Stream committed Raft log entries after a given position",
     dependencies=[NODE],
     responses=produces(
-        {MSGPACK: "Messages as they come: entries with the digest chain after each, and where this node stands."},
+        {MSGPACK: "A stream of log entries, each with the resulting state digest, and updates of this node's status."},
         Code.NOT_FOUND,
         Code.CONFLICT,
         Code.INVALID,
@@ -64,19 +64,19 @@ class Passed(Response):
 )
 @feed_router.get(
     "/feed/backup",
-    summary="A snapshot of now",
+    summary="Download a snapshot of the current state",
     dependencies=[NODE],
     responses=produces(
-        {"application/octet-stream": "A snapshot file with all that was acknowledged before it was asked for."},
+        {"application/octet-stream": "A snapshot file that includes every write acknowledged before the request."},
         Code.NOT_FOUND,
         "busy",
         "no_leader",
     ),
 )
 async def passed(call: CurrentCall) -> Passed:
-    """Binary, and for nodes of the same release line; people read `GET /state/dump` and `GET /events`."""
+    """Uses a binary format for nodes of the same release line. For JSON, use `GET /state/dump` or `GET /events`."""
     if call.services.links.feed is None:
-        raise Problem(Code.NOT_FOUND, "this node serves no feed; ask a voter")
+        raise Problem(Code.NOT_FOUND, "this node does not serve the replication stream; send the request to a voter")
     return Passed(call.services.links.feed, call.admitted)
 
 
@@ -96,30 +96,30 @@ class Patience(Struct, frozen=True, forbid_unknown_fields=True):
     "/propose",
     dependencies=[READ],
     responses=produces(
-        {MSGPACK: "A map of `index`, `term` and `results`, one tagged result (done or rejected) a command, in order."}
+        {MSGPACK: "A map of `index`, `term` and `results`: one tagged result (done or rejected) per command, in order."}
     ),
     openapi_extra=consumes(MSGPACK),
 )
 async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
-    """Commit encoded commands.
+    """Commit encoded commands to the Raft log.
 
-    The body is a msgpack array of binary strings, each one encoded command of the log.
+    The body is a msgpack array of binary strings, each of which is one encoded command.
 
-    Each command asks for the scope that it has on its own path. Errors are problem documents in JSON. After
-    `outcome_unknown` the same commands may be sent again: each is idempotent by its own id. An empty array is a
-    barrier: its index comes after everything acknowledged before.
+    Each command requires the same token scope as its dedicated route. Errors are returned as JSON problem documents.
+    Commands are idempotent by ID, so it is safe to resend them after an `outcome_unknown` error. An empty array acts as
+    a barrier: the returned index follows all previously acknowledged writes.
     """
     raw = await call.body()
     try:
         commands = _decode(raw)
     except UNDECODABLE as error:
-        raise Problem(Code.INVALID, f"the body is a msgpack array of binary strings: {error}") from None
+        raise Problem(Code.INVALID, f"invalid body: expected a msgpack array of binary strings: {error}") from None
     if len(commands) > MAX_COMMANDS:
-        raise Problem(Code.INVALID, f"{len(commands)} commands were sent; a proposal takes at most {MAX_COMMANDS}")
+        raise Problem(Code.INVALID, f"the proposal has {len(commands)} commands; the limit is {MAX_COMMANDS}")
     authorizer = call.services.authorizer
     for number, data in enumerate(commands):
         if len(data) > MAX_COMMAND_BYTES:
-            raise Problem("too_large", f"command {number} is {len(data)} bytes; at most {MAX_COMMAND_BYTES} are taken")
+            raise Problem("too_large", f"command {number} is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
         try:
             checked = commands[number] = CheckedCommand(data)
         except msgspec.MsgspecError as error:
@@ -135,9 +135,9 @@ async def propose(call: CurrentCall, query: Query[Patience]) -> Response:
 
 @router.get("/election/leader", dependencies=[READ])
 async def leader(call: CurrentCall) -> Leader:
-    """Who leads.
+    """Get the current leader.
 
-    As this node knows it now; null when it knows none.
+    The response reflects this node's current view. The leader is null if this node does not know of one.
     """
     status = call.services.replica.status()
     return Leader(
@@ -147,40 +147,40 @@ async def leader(call: CurrentCall) -> Leader:
 
 @router.get("/raft/state", dependencies=[READ])
 async def state(call: CurrentCall) -> ReplicaStatus:
-    """Where this replica stands.
+    """Get the Raft status of this replica.
 
-    The last published values; costs nothing and waits for nobody.
+    The response contains the most recently published values, so the request is cheap and never blocks.
     """
     return call.services.replica.status()
 
 
 def health(status: ReplicaStatus) -> str:
-    """How much of the cluster this node can see: healthy, partial or unavailable."""
+    """Classify this node's connectivity to the cluster as healthy, partial or unavailable."""
     if status.leader_id is None or status.halted:
         return "unavailable"
-    heard = set(status.voters_heard)
+    reachable = set(status.voters_heard)
     if status.node_id in status.voters:
-        heard.add(status.node_id)
+        reachable.add(status.node_id)
     elif status.role == "follower":
-        # A follower hears one voter; that a leader is known there means a quorum.
+        # A follower is connected to only one voter. If that voter knows a leader, the cluster has a quorum.
         return "healthy" if status.ready else "partial"
-    if len(heard) >= len(status.voters):
+    if len(reachable) >= len(status.voters):
         return "healthy"
-    return "partial" if len(heard) > len(status.voters) // 2 else "unavailable"
+    return "partial" if len(reachable) > len(status.voters) // 2 else "unavailable"
 
 
 @router.get("/raft/status", dependencies=[READ])
 async def status(call: CurrentCall) -> RaftStatus:
-    """Consensus at a glance."""
-    now = call.services.replica.status()
+    """Get a summary of the Raft consensus status."""
+    replica_status = call.services.replica.status()
     return answer_from(
         RaftStatus,
-        now,
+        replica_status,
         raft_enabled=True,
-        raft_initialized=now.ready,
+        raft_initialized=replica_status.ready,
         consensus_mode="raft",
-        is_leader=now.role == "leader",
+        is_leader=replica_status.role == "leader",
         leader_address=call.services.leader_address(),
-        cluster_health=health(now),
+        cluster_health=health(replica_status),
         timestamp=call.services.wall_ms() / 1000,
     )

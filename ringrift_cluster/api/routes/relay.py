@@ -1,4 +1,4 @@
-"""Requests to nodes that cannot be dialled, through the tunnels that they keep open to the voters."""
+"""Routes that relay requests to nodes behind NAT through the reverse tunnels that those nodes open to voters."""
 
 from __future__ import annotations
 
@@ -40,19 +40,19 @@ log = logging.getLogger("ringrift.relay")
 router = APIRouter(tags=["relay"], route_class=ApiRoute)
 
 STATUS_S = 3.0
-#: a look at a node is over by then, however it goes on
+#: Overall timeout for a relayed health, readiness, status or metrics request.
 LOOK_S = 30.0
 
 
 def _tunnel(call: Call) -> TunnelServer:
     tunnel = call.services.links.tunnel_server
     if tunnel is None:
-        raise Problem(Code.NOT_FOUND, "this node does not vote; channels are held by voters")
+        raise Problem(Code.NOT_FOUND, "this node is not a voter; only voters accept relay channels")
     return tunnel
 
 
 class Holder(Struct, frozen=True, forbid_unknown_fields=True):
-    #: the node that opens it
+    #: ID of the node that opens the channel.
     node_id: Id
 
 
@@ -60,22 +60,23 @@ class Holder(Struct, frozen=True, forbid_unknown_fields=True):
     "/relay/channel",
     dependencies=[NODE],
     responses=produces(
-        {"application/octet-stream": "Frames with one request each, for as long as the node holds it."},
+        {"application/octet-stream": "A stream of frames, one per request, for as long as the channel is open."},
         "busy",
         "other_site",
     ),
 )
 async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
-    """A node's channel to this voter.
+    """Open a reverse tunnel (channel) from a node to this voter.
 
-    Opened by every follower. Requests for it come down as frames; it answers each with POST /relay/answers/ID.
+    Every follower opens a channel. The voter sends requests through it as frames, and the follower responds to each
+    with `POST /relay/answers/ID`.
     """
     tunnel = _tunnel(call)
     if call.header(b"user-agent").startswith("Mozilla/"):
-        # It would take the place of the node's own, and any page can have a browser GET an address.
-        raise Problem("other_site", "a channel is opened by a node, not by a browser")
+        # Any web page can make a browser send this GET request, which would replace the node's real channel.
+        raise Problem("other_site", "only nodes can open a relay channel; browser requests are rejected")
     if call.caller.peer and call.caller.peer != query.node_id:
-        raise Problem("forbidden", f"token {call.caller.name!r} opens a channel for {call.caller.peer!r} alone")
+        raise Problem("forbidden", f"token {call.caller.name!r} can open a channel only for node {call.caller.peer!r}")
     try:
         opened = tunnel.open_channel(query.node_id)
     except TunnelBusy as error:
@@ -89,9 +90,10 @@ async def channel(call: CurrentCall, query: Query[Holder]) -> StreamingResponse:
 
 @router.post("/relay/answers/{answer_id}", dependencies=[NODE], openapi_extra=consumes("application/octet-stream"))
 async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
-    """An answer to what came down a channel.
+    """Send the response to a request that was received through a channel.
 
-    Frames: the head, then the body in pieces, with beats while there is nothing. It ends when nobody reads on.
+    The request body is a sequence of frames: the response headers, then the response body in chunks, with keepalive
+    frames while there is no data. The transfer ends when the original client stops reading.
     """
     tunnel = _tunnel(call)
     call.scope[TRICKLES] = call.closes = True
@@ -100,7 +102,7 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
             return Answered(True)
     except (NoAnswer, BrokenFrame) as error:
         raise Problem(Code.INVALID, str(error)) from None
-    raise Problem(Code.NOT_FOUND, f"nobody waits for the answer {answer_id!r}")
+    raise Problem(Code.NOT_FOUND, f"no pending request is waiting for response {answer_id!r}")
 
 
 @router.post(
@@ -108,51 +110,54 @@ async def take_answer(call: CurrentCall, answer_id: str) -> Answered:
     dependencies=[READ, STREAM],
     responses=produces(
         {
-            "application/json": "The node's answer, with its status.",
-            "text/plain": "Where it answers with text.",
-            FRAMES_MEDIA_TYPE: "The same in frames, for `framed`.",
+            "application/json": "The target node's response, with its status code.",
+            "text/plain": "The target node's response, if it is plain text.",
+            FRAMES_MEDIA_TYPE: "The target node's response as frames, if `framed` is set.",
         },
         "unreachable",
         "no_channel",
     ),
 )
 async def forward(call: CurrentCall, body: Body[ForwardBody]) -> ForwardedResponse:
-    """Ask another node.
+    """Forward a request to another node of the cluster.
 
-    Passed on: logs of jobs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans; with an admin token
-    also /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and /sync/bucket/claim. Nothing else, and
-    only to nodes of the cluster.
+    Only these paths can be forwarded: job logs, /health, /ready, /status, /metrics, /admin/health and /sync/orphans. An
+    admin token also allows /admin/restart, /admin/shutdown, /workload/try, /sync/orphans/purge and /sync/bucket/claim.
     """
     if not body.framed:
         return as_response(await forward_request(call, body.node_id, body.request))
-    found = await ask_directly(call, body.node_id, body.request)
-    if found is None:
-        raise Problem("no_channel", f"{body.node_id!r} holds no channel to this voter")
-    return as_framed_response(found)
+    response = await ask_directly(call, body.node_id, body.request)
+    if response is None:
+        raise Problem("no_channel", f"node {body.node_id!r} has no open channel to this voter")
+    return as_framed_response(response)
 
 
 class Whom(Struct, frozen=True, forbid_unknown_fields=True):
-    local: Annotated[bool, Meta(description="Only the channels that are held by this node.")] = False
+    local: Annotated[bool, Meta(description="List only the channels that are connected to this node.")] = False
 
 
 @router.get("/relay/status", dependencies=[READ])
 async def status(call: CurrentCall, query: Query[Whom]) -> RelayStatus:
-    """Which node has its channel where.
+    """List the open relay channels.
 
-    The channels of all voters, each as its voter sees it.
+    Each voter reports the channels that are connected to it.
     """
     services = call.services
-    own = services.replica.status().node_id
-    rows = _rows(services.links.tunnel_server, own)
-    others = {} if query.local else {v: url for v, url in voter_addresses(call).items() if v != own}
-    found = await asyncio.gather(
-        *(ask_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_S) for url in others.values())
+    own_node_id = services.replica.status().node_id
+    channels = _rows(services.links.tunnel_server, own_node_id)
+    other_voters = (
+        {}
+        if query.local
+        else {voter_id: url for voter_id, url in voter_addresses(call).items() if voter_id != own_node_id}
     )
-    for held in found:
-        rows += held.channels if held is not None else []
-    silent = [voter for voter, held in zip(others, found, strict=True) if held is None]
-    rows.sort(key=lambda row: (row.node_id, row.open_for_s))
-    return RelayStatus(rows, silent, services.links.channel() if services.links.channel is not None else None)
+    responses = await asyncio.gather(
+        *(ask_voter(call, url, "/relay/status?local=true", RelayStatus, STATUS_S) for url in other_voters.values())
+    )
+    for response in responses:
+        channels += response.channels if response is not None else []
+    unreachable = [voter for voter, response in zip(other_voters, responses, strict=True) if response is None]
+    channels.sort(key=lambda row: (row.node_id, row.open_for_s))
+    return RelayStatus(channels, unreachable, services.links.channel() if services.links.channel is not None else None)
 
 
 def _rows(tunnel: TunnelServer | None, voter: str) -> list[ChannelRow]:
@@ -172,23 +177,23 @@ def _looking_at(what: Literal["health", "ready", "status", "metrics"], summary: 
         summary=summary,
         dependencies=[READ],
         responses=produces(
-            {"text/plain" if what == "metrics" else "application/json": f"As GET /{what} of that node."},
+            {"text/plain" if what == "metrics" else "application/json": f"The target node's response to GET /{what}."},
             "unreachable",
             statuses=(200, 503),
         ),
     )
     async def look(call: CurrentCall, node_id: str) -> ForwardedResponse:
-        """Any node answers for any other, for a monitor that can only ask by path."""
-        asked = ForwardedRequest("GET", f"/{what}")
+        """Any node can relay this request, for monitoring tools that can select a target node only by URL path."""
+        request = ForwardedRequest("GET", f"/{what}")
         try:
             async with asyncio.timeout(LOOK_S):
-                found = await forward_request(call, node_id, asked)
+                response = await forward_request(call, node_id, request)
         except TimeoutError:
-            raise Problem("unreachable", f"{node_id!r} did not answer within {LOOK_S:g} s") from None
-        return as_response(with_deadline(found, LOOK_S))
+            raise Problem("unreachable", f"node {node_id!r} did not respond within {LOOK_S:g} s") from None
+        return as_response(with_deadline(response, LOOK_S))
 
 
-_looking_at("health", "Is that node's process alive?")
-_looking_at("ready", "May that node get traffic?")
-_looking_at("status", "The cluster as that node sees it")
-_looking_at("metrics", "That node's numbers for Prometheus")
+_looking_at("health", "Check whether another node's process is alive")
+_looking_at("ready", "Check whether another node is ready to serve requests")
+_looking_at("status", "Get the cluster status as seen by another node")
+_looking_at("metrics", "Get another node's Prometheus metrics")

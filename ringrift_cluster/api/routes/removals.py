@@ -1,4 +1,4 @@
-"""Removal of files by an operator."""
+"""Route that lets an operator remove artifacts."""
 
 from __future__ import annotations
 
@@ -21,48 +21,53 @@ from statemachine.state import State
 
 router = APIRouter(tags=["artifacts"], route_class=ApiRoute)
 
-#: A shorter prefix could match a file by a typing error.
+#: Minimum length of a digest prefix. With a shorter prefix, a typo could match the wrong artifact.
 MIN_DIGITS = 8
 
 
 @router.post("/artifacts/remove", dependencies=[ADMIN])
 async def remove(call: CurrentCall, body: Body[FileRemoval]) -> Outcome:
-    """Remove files from the cluster; their holders then delete them.
+    """Remove artifacts from the cluster and delete their copies.
 
-    Trainings of the loop that read one of the files are cancelled and queued again without it. The request is refused
-    if any file is needed otherwise. The result has the digests in `removed` and the work items in `cancelled`.
+    Pipeline training jobs that read a removed artifact are cancelled and requeued without it. The request is rejected
+    if any of the artifacts is needed for another purpose. The result lists the digests in `removed` and the affected
+    work items in `cancelled`.
     """
     view = View(consistency=Consistency.LINEARIZABLE)
-    rows = await read_state(call, lambda state: _candidates(state, body), view)
-    command = RemoveArtifacts(body.reason or "removed by an operator", _digests(rows, body))
+    artifacts = await read_state(call, lambda state: _candidates(state, body), view)
+    command = RemoveArtifacts(body.reason or "removed by an operator", _digests(artifacts, body))
     return await commit_once(call, command, body.request_id)
 
 
 def _candidates(state: State, body: FileRemoval) -> list[Artifact]:
-    return [row for row in state.artifacts.values() if body.kind in ("", row.kind) and body.config in ("", row.config)]
+    return [
+        artifact
+        for artifact in state.artifacts.values()
+        if body.kind in ("", artifact.kind) and body.config in ("", artifact.config)
+    ]
 
 
-def _digests(rows: list[Artifact], body: FileRemoval) -> tuple[str, ...]:
-    """Resolve each name in the request to exactly one file."""
-    known = sorted(row.digest for row in rows)
+def _digests(artifacts: list[Artifact], body: FileRemoval) -> tuple[str, ...]:
+    """Resolve each file name or digest prefix in the request to exactly one digest."""
+    sorted_digests = sorted(artifact.digest for artifact in artifacts)
     imported: dict[str, list[str]] = {}
-    for row in rows:
-        if row.name and not row.job:
-            imported.setdefault(row.name, []).append(row.digest)
+    for artifact in artifacts:
+        if artifact.name and not artifact.job:
+            imported.setdefault(artifact.name, []).append(artifact.digest)
     digests = []
     for name in body.files:
         prefix = name.lower()
-        first = bisect_left(known, prefix)
-        by_digest = [digest for digest in known[first : first + 2] if digest.startswith(prefix)]
+        first = bisect_left(sorted_digests, prefix)
+        by_digest = [digest for digest in sorted_digests[first : first + 2] if digest.startswith(prefix)]
         matches = imported.get(name) or (by_digest if len(prefix) >= MIN_DIGITS else [])
         if not matches:
             scope = f"{body.kind} file".strip() + (f" of {body.config}" if body.config else "")
             raise Problem(
                 Code.NOT_FOUND,
-                f"no {scope} matches {name!r}; give at least {MIN_DIGITS} digits of a digest from "
+                f"no {scope} matches {name!r}; specify at least {MIN_DIGITS} digits of a digest from "
                 "`ringrift-node artifacts list`, or the name of a file that was added with `games add`",
             )
         if len(matches) > 1:
-            raise Problem(Code.INVALID, f"{name!r} matches both {matches[0]} and {matches[1]}; give the whole digest")
+            raise Problem(Code.INVALID, f"{name!r} matches both {matches[0]} and {matches[1]}; specify the full digest")
         digests += matches
     return tuple(digests)

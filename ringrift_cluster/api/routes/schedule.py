@@ -1,4 +1,4 @@
-"""What the cluster plays next, and why."""
+"""Routes that explain the scheduler's shares, priorities and node ranking."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from statemachine.evaluation.elo import target_reached
 from statemachine.schema.jobs import Actual, Job
 from statemachine.state import State
 
-#: the latest selfplay jobs that diversity is counted over, and the jobs among which they are searched
+#: Diversity is computed over up to `LATEST` recent self-play jobs, found among the newest `SCANNED` jobs.
 LATEST = 1_000
 SCANNED = 5_000
 
@@ -43,46 +43,53 @@ router = APIRouter(tags=["schedule"], route_class=ApiRoute)
 
 @router.get("/schedule", dependencies=[READ])
 def schedule(state: CurrentState, query: Query[View]) -> Schedule:
-    """Shares, priorities, speeds.
+    """Get the scheduler's shares, priorities and measured speeds.
 
-    Computed from the log by the same functions that decide what is queued and placed.
+    The values are computed from the cluster state by the same functions that queue and schedule work.
     """
     return schedule_of(state)
 
 
 @router.get("/schedule/nodes", dependencies=[READ])
 def ranking(state: CurrentState, query: Query[OfWork]) -> NodeRanking:
-    """The nodes in the order in which they would get an item.
+    """Rank the nodes in the order in which they would be assigned a work item.
 
-    Those that have room come first, the others say why they have none.
+    Nodes with free capacity come first. Each remaining node includes the reason why it cannot run the item.
     """
     return NodeRanking(ranked_nodes(state, query.work_type, query.config))
 
 
 def schedule_of(state: State) -> Schedule:
-    """The whole answer."""
+    """Build the response to `GET /schedule`."""
     jobs = [state.jobs[job] for names in state.index.live_jobs.values() for job in names]
-    known = {key: progress(state, key) for key, config in state.configs().items() if config.enabled}
-    terms = priorities(state, known)
+    progress_by_config = {key: progress(state, key) for key, config in state.configs().items() if config.enabled}
+    priority_by_config = priorities(state, progress_by_config)
     nodes = nodes_of(state)
     nodes.refresh(state)
-    balance = Balance(state, Running(jobs), parts(terms))
-    most = most_jobs(state)
+    balance = Balance(state, Running(jobs), parts(priority_by_config))
+    max_jobs = most_jobs(state)
     return Schedule(
         kinds=[
             KindShare(kind, "gpu" if on_gpu else "cpu", round(kinds.wanted(kind), 4), _part(used, kinds))
             for on_gpu, kinds in balance.types.items()
             for kind, used in sorted(kinds.used.items())
         ],
-        configs=_configs(state, balance, known, terms, nodes.time),
+        configs=_configs(state, balance, progress_by_config, priority_by_config, nodes.time),
         nodes=_nodes(state),
         jobs_per_gpu={
-            name: min(most(name), state.limits.jobs_per_gpu)
+            name: min(max_jobs(name), state.limits.jobs_per_gpu)
             for name in sorted({gpu.name for peer in state.peers.values() for gpu in peer.facts.gpus})
         },
         speeds=[
-            LearntSpeed(r.work_type, r.config, r.device, r.sharers, speeds.median(r), len(r.games_per_hour))
-            for _, r in sorted(state.speeds.items())
+            LearntSpeed(
+                record.work_type,
+                record.config,
+                record.device,
+                record.sharers,
+                speeds.median(record),
+                len(record.games_per_hour),
+            )
+            for _, record in sorted(state.speeds.items())
         ],
         lately=_diversity(state),
         disabled=[key for key, config in state.configs().items() if not config.enabled],
@@ -92,45 +99,47 @@ def schedule_of(state: State) -> Schedule:
 def _configs(
     state: State,
     balance: Balance,
-    known: Mapping[str, LearningProgress],
-    terms: Mapping[str, Priority],
+    progress_by_config: Mapping[str, LearningProgress],
+    priority_by_config: Mapping[str, Priority],
     time: Callable[[str], float],
 ) -> list[ConfigShare]:
-    wanted = parts(terms)
-    whole = sum(wanted.values())
-    had = Counter[str]()
+    target_shares = parts(priority_by_config)
+    target_total = sum(target_shares.values())
+    usage = Counter[str]()
     for (_, kind), configs in balance.configs.items():
         if kind == "selfplay":
-            had.update({key: used / time(key) for key, used in configs.used.items()})
-    total = sum(had[key] for key in terms) or 1
+            usage.update({key: used / time(key) for key, used in configs.used.items()})
+    usage_total = sum(usage[key] for key in priority_by_config) or 1
     return [
         ConfigShare(
             config=key,
-            wanted=round(wanted[key] / whole, 4),
-            had=round(had[key] / total, 4),
+            wanted=round(target_shares[key] / target_total, 4),
+            had=round(usage[key] / usage_total, 4),
             running=state.index.live("selfplay", key),
-            weight=one.weight,
-            elo=round(one.elo, 2),
-            curriculum=round(one.curriculum, 2),
-            boost=one.boost,
-            starvation=round(one.starvation, 2),
-            elo_per_gpu_hour=round(known[key].elo_per_gpu_hour, 2) if known[key].gpu_hours else None,
-            error=round(known[key].error, 2) if known[key].gpu_hours else None,
+            weight=priority.weight,
+            elo=round(priority.elo, 2),
+            curriculum=round(priority.curriculum, 2),
+            boost=priority.boost,
+            starvation=round(priority.starvation, 2),
+            elo_per_gpu_hour=round(progress_by_config[key].elo_per_gpu_hour, 2)
+            if progress_by_config[key].gpu_hours
+            else None,
+            error=round(progress_by_config[key].error, 2) if progress_by_config[key].gpu_hours else None,
             held_back=failing.sentence(state.now_ms)
             if (failing := failing_selfplay(state, key))
             else target_reached(state, key),
         )
-        for key, one in terms.items()
+        for key, priority in priority_by_config.items()
     ]
 
 
 def _part(value: float, claims: Claims) -> float:
-    """Of all that was used, as a part of 1."""
+    """Return `value` as a fraction of the total usage."""
     return round(value / max(sum(claims.used.values()), 1.0), 4)
 
 
 def _nodes(state: State) -> list[NodeTarget]:
-    """Where configs need different things, the most that one of them allows."""
+    """Return each node's target and current job counts. The target is the maximum over all enabled configs."""
     targets: Counter[str] = Counter()
     for needs in {state.needs_of(config.selfplay.stage) for config in state.configs().values() if config.enabled}:
         targets |= Counter(target_jobs(state, needs))
@@ -138,22 +147,22 @@ def _nodes(state: State) -> list[NodeTarget]:
 
 
 def _diversity(state: State) -> Diversity:
-    """By the games that the latest selfplay jobs played."""
+    """Summarize the variety of settings in recent self-play jobs, weighted by the number of games."""
     latest = (job for job in islice(reversed(state.jobs.values()), SCANNED) if job.actual is Actual.SUCCEEDED)
     jobs = list(islice((job for job in latest if job.work_type == "selfplay" and job.work in state.work), LATEST))
-    found = [_played(state, job) for job in jobs]
+    played = [_played(state, job) for job in jobs]
     return Diversity(
         jobs=len(jobs),
-        boards=_shares((one.get("board", "none"), games) for one, games in found),
-        players=_shares((one.get("players", "none"), games) for one, games in found),
-        engines=_shares((one.get("engine", "none"), games) for one, games in found),
-        difficulty=_shares((one.get("simulations", "none"), games) for one, games in found),
-        opponents=_shares((one.get("opponent", "itself"), games) for one, games in found),
+        boards=_shares((params.get("board", "none"), games) for params, games in played),
+        players=_shares((params.get("players", "none"), games) for params, games in played),
+        engines=_shares((params.get("engine", "none"), games) for params, games in played),
+        difficulty=_shares((params.get("simulations", "none"), games) for params, games in played),
+        opponents=_shares((params.get("opponent", "itself"), games) for params, games in played),
     )
 
 
 def _played(state: State, job: Job) -> tuple[dict[str, str], int]:
-    """With which parameters a job played, and how many games."""
+    """Return the parameters that a job used and the number of games that it played."""
     spec = state.work[job.work].spec
     template = state.template(spec.template)
     params = {**(template.defaults if template else {}), **spec.params, **board_of(spec.config)}
@@ -162,7 +171,7 @@ def _played(state: State, job: Job) -> tuple[dict[str, str], int]:
 
 
 def _shares(played: Iterable[tuple[str, int]]) -> dict[str, float]:
-    """The part of each name in all games, the most frequent first."""
+    """Return each name's fraction of all games, for the 20 most frequent names in descending order."""
     counts = Counter[str]()
     for name, games in played:
         counts[name] += games

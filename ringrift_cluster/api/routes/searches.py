@@ -1,4 +1,4 @@
-"""Searches for the best parameters of a program: start, status, report, cancel, apply."""
+"""Routes for CMA-ES parameter searches: start, inspect, report fitness values, cancel, and apply the result."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ router = APIRouter(tags=["searches"], route_class=ApiRoute)
 
 def _evaluation(body: SearchStart, name: str) -> AddWork | None:
     if body.key and body.evaluation is not None:
-        raise Problem(Code.INVALID, "a search has an `evaluation` or a `config`, whose heuristic it is for, not both")
+        raise Problem(Code.INVALID, "specify either `evaluation` or the `config` whose heuristic to tune, but not both")
     if body.evaluation is None:
         return None
     item = to_command(body.evaluation, name, 0)
@@ -59,19 +59,19 @@ def _evaluation(body: SearchStart, name: str) -> AddWork | None:
 
 @router.post("/cmaes/start", dependencies=[SUBMIT])
 async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
-    """Search for the best parameters of a program.
+    """Start a CMA-ES search for a program's best parameters.
 
-    Each candidate is evaluated by an item like `evaluation`, whose parameters it adds to; a template reads them as
-    `{name}`. The same search again under its id starts nothing.
+    Each candidate is evaluated by a copy of the work item in `evaluation`, extended with the candidate's parameters. A
+    job template reads these parameters as `{name}`. Repeating the same request with the same search ID has no effect.
     """
     name = id_of(call, body.search_id, "search")
-    space = tuple(dimension(key, one) for key, one in body.space.items())
+    space = tuple(dimension(key, parameter) for key, parameter in body.space.items())
     evaluation = _evaluation(body, name)
     if body.key:
         space, evaluation = await read_state(call, lambda state: _of_heuristic(state, name, body, space))
     elif not space:
-        text = "name a game by `board_type` and `num_players`, whose heuristic is tuned, or parameters in `space`"
-        raise Problem(Code.INVALID, text)
+        message = "specify `board_type` and `num_players` to tune a game's heuristic, or list the parameters in `space`"
+        raise Problem(Code.INVALID, message)
     command = StartSearch(
         search=name,
         space=space,
@@ -93,57 +93,57 @@ async def start(call: CurrentCall, body: Body[SearchStart]) -> Outcome:
 def _of_heuristic(
     state: State, name: str, body: SearchStart, space: tuple[Dimension, ...]
 ) -> tuple[tuple[Dimension, ...], AddWork]:
-    """What a search for the weights of a config's heuristic varies, and how it evaluates them."""
-    if name in state.searches and (old := state.searches[name].spec).evaluation is not None:
-        return space or old.space, old.evaluation
+    """Return the search space and the evaluation work item for tuning the weights of a config's heuristic."""
+    if name in state.searches and (existing_spec := state.searches[name].spec).evaluation is not None:
+        return space or existing_spec.space, existing_spec.evaluation
     config, level = state.config(body.key), state.cluster.feature_level
     if config is None:
         raise unknown_config(body.key, state.configs())
     if level < heuristics.LEVEL:
-        text = f"a search for the weights of a heuristic {level_sentence(heuristics.LEVEL, level)}"
-        raise Problem(Code.INVALID, text)
+        message = f"tuning the weights of a heuristic {level_sentence(heuristics.LEVEL, level)}"
+        raise Problem(Code.INVALID, message)
     template = state.template(config.gate.stage.template)
     space = space or heuristic_weights.known(template.argv if template else ())
     if not space:
-        text = f"what the heuristic of template {config.gate.stage.template!r} weighs is not known; name it in `space`"
-        raise Problem(Code.INVALID, text)
-    if choices := [one.name for one in space if one.choices]:
-        raise Problem(Code.INVALID, f"{choices[0]!r} has choices; the weights of a heuristic are numbers")
+        message = f"the heuristic weights of template {config.gate.stage.template!r} are unknown; list them in `space`"
+        raise Problem(Code.INVALID, message)
+    if categorical := [parameter.name for parameter in space if parameter.choices]:
+        raise Problem(Code.INVALID, f"parameter {categorical[0]!r} has choices, but heuristic weights must be numeric")
     games = body.games_per_eval or config.gate.groups_per_job * group_games(config)
     return space, evaluation_of(state, body.key, games)
 
 
 async def _check_evaluation(call: Call, search: StartSearch) -> None:
-    """Raises Problem when the template of a new search does not fit the items that evaluate its candidates."""
-    known = call.services.replica.live_state()
-    if search.evaluation is None or known is None or search.search in known.searches:
+    """Raise Problem if a new search's evaluation work items would be invalid for their job template."""
+    state = call.services.replica.live_state()
+    if search.evaluation is None or state is None or search.search in state.searches:
         return
     item = search.evaluation
-    found = {one.name: one.choices[0] if one.choices else "0" for one in search.space}
-    if wrong := await misfits(call, [completed(known, replace(item, params=params_of(item, found)))]):
-        raise Problem(Code.INVALID, wrong[0])
+    sample_params = {parameter.name: parameter.choices[0] if parameter.choices else "0" for parameter in search.space}
+    if errors := await misfits(call, [completed(state, replace(item, params=params_of(item, sample_params)))]):
+        raise Problem(Code.INVALID, errors[0])
 
 
-def _test_of(state: State, row: Search) -> str:
-    """The test of the best weights that a search found for a heuristic."""
-    item = state.work.get(file_item(row.spec.search))
+def _test_of(state: State, search: Search) -> str:
+    """Return the ID of the A/B test of a search's best heuristic weights, or an empty string if there is none."""
+    item = state.work.get(file_item(search.spec.search))
     job = state.jobs.get(item.job) if item is not None else None
     return heuristics.plan_of(job.outputs[0].digest) if job is not None and job.outputs else ""
 
 
 def state_of(row: Search, detailed: bool, test_id: str = "") -> SearchState:
-    """A search for people: its parameters by name, its values as numbers."""
+    """Build the API view of a search, with named parameters and numeric fitness values."""
     search, best = row.spec, row.best
-    waits = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
+    unreported_status = "waits" if row.status is SearchStatus.RUNNING else "cancelled"
     candidates = [
         Candidate(
             number,
-            named(search, found),
+            named(search, parameters),
             float(value) if value not in ("", FAILED) else None,
-            "told" if value not in ("", FAILED) else value or waits,
+            "told" if value not in ("", FAILED) else value or unreported_status,
             evaluation_name(search.search, row.generation, number) if search.evaluation else "",
         )
-        for number, (found, value) in enumerate(zip(row.candidates, row.values, strict=True))
+        for number, (parameters, value) in enumerate(zip(row.candidates, row.values, strict=True))
         if detailed
     ]
     return answer_from(
@@ -159,29 +159,30 @@ def state_of(row: Search, detailed: bool, test_id: str = "") -> SearchState:
 
 @router.get("/cmaes/status", dependencies=[READ])
 def status(state: CurrentState, query: Query[SearchFilter]) -> SearchList:
-    """Searches, newest first.
+    """List parameter searches, newest first.
 
-    With `search_id` that search alone, and the candidates whose values it waits for.
+    If `search_id` is set, the response contains only that search, including the candidates of its current generation.
     """
     if query.search_id:
-        row = _search(state, query.search_id)
-        return SearchList([state_of(row, detailed=True, test_id=_test_of(state, row))], "")
-    rows, after = page_of(state.searches, query, lambda row: True)
-    return SearchList([state_of(row, detailed=False) for row in rows], after)
+        search = _search(state, query.search_id)
+        return SearchList([state_of(search, detailed=True, test_id=_test_of(state, search))], "")
+    searches, after = page_of(state.searches, query, lambda search: True)
+    return SearchList([state_of(search, detailed=False) for search in searches], after)
 
 
 def _search(state: State, name: str) -> Search:
-    row = state.searches.get(name)
-    if row is None:
-        raise Problem(Code.NOT_FOUND, f"no search {name!r} is known{nearest(name, reversed(state.searches))}")
-    return row
+    search = state.searches.get(name)
+    if search is None:
+        raise Problem(Code.NOT_FOUND, f"unknown search {name!r}{nearest(name, reversed(state.searches))}")
+    return search
 
 
 @router.post("/cmaes/report", dependencies=[SUBMIT])
 async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
-    """Tell the value of a candidate.
+    """Report the fitness value of a search candidate.
 
-    Counted once. A value for an earlier generation, or another one than was told, is refused.
+    Repeated reports are deduplicated. A value is rejected if it is for an earlier generation or differs from the value
+    already reported.
     """
     value = "" if body.fitness is None else as_text(body.fitness)
     command = TellCandidate(
@@ -197,37 +198,37 @@ async def report(call: CurrentCall, body: Body[SearchReport]) -> Outcome:
 
 @router.post("/cmaes/cancel", dependencies=[SUBMIT])
 async def cancel(call: CurrentCall, body: Body[SearchCancel]) -> Outcome:
-    """End a search.
+    """Cancel a parameter search.
 
-    Its evaluations are cancelled; the best parameters so far stay.
+    Its unfinished evaluations are cancelled. The best parameters found so far are kept.
     """
     return await commit(call, EndSearch(body.search_id, SearchStatus.CANCELLED, body.reason or "cancelled"))
 
 
 @router.post("/cmaes/apply", dependencies=[ADMIN])
 async def apply(call: CurrentCall, body: Body[SearchApply]) -> Outcome:
-    """Write the best parameters into a setting.
+    """Write a search's best parameters to a cluster setting.
 
-    Other parameters that stand there are kept.
+    Other parameters in the setting are preserved.
     """
     command = await read_state(call, lambda state: _change(state, body))
     return await commit(call, command)
 
 
 def _change(state: State, body: SearchApply) -> ChangeSetting:
-    """The change of a setting that takes over the best parameters."""
-    row = _search(state, body.search_id)
+    """Build the command that writes a search's best parameters to a setting."""
+    search = _search(state, body.search_id)
     setting = state.settings.get(body.setting)
     if setting is None:
-        raise Problem(Code.NOT_FOUND, f"no setting {body.setting!r} exists")
-    if row.best is None:
-        raise Problem(Code.CONFLICT, f"search {body.search_id!r} has no value yet")
+        raise Problem(Code.NOT_FOUND, f"unknown setting {body.setting!r}")
+    if search.best is None:
+        raise Problem(Code.CONFLICT, f"search {body.search_id!r} has no evaluated candidate yet")
     value: Any = msgspec.json.decode(setting.value)
-    place = value
-    for step in body.path.split("."):
-        place = place.setdefault(step, {}) if isinstance(place, dict) else None
-    if not isinstance(place, dict):
+    target = value
+    for key in body.path.split("."):
+        target = target.setdefault(key, {}) if isinstance(target, dict) else None
+    if not isinstance(target, dict):
         raise Problem(Code.INVALID, f"setting {body.setting!r} has no object at {body.path!r}")
-    place |= named(row.spec, row.best.candidate)
+    target |= named(search.spec, search.best.candidate)
     text = msgspec.json.encode(value).decode()
     return ChangeSetting(body.setting, text, expected_version=setting.version, by=f"search {body.search_id}")

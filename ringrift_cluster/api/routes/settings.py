@@ -1,4 +1,4 @@
-"""Cluster settings: typed values in the replicated log."""
+"""Routes for cluster settings, which are typed values in the replicated state."""
 
 from __future__ import annotations
 
@@ -38,17 +38,20 @@ from statemachine.state import State
 router = APIRouter(tags=["settings"], route_class=ApiRoute)
 
 
-def view_of(row: Setting, level: int) -> SettingView:
-    """The setting with the fields that were left out when it was set.
+def view_of(setting: Setting, level: int) -> SettingView:
+    """Return the API view of a setting, with defaults filled in for omitted fields.
 
-    It has those that releases of the cluster's feature level know, so that it can be written again at any node.
+    Only fields that exist at feature level `level` are included, so that any node accepts the value if it is written
+    back.
     """
-    value = settings_codec.encode_all_fields(as_known_at(settings_codec.decode(row.name, row.value), level)).encode()
-    return SettingView(row.name, Raw(value), row.version, row.by, row.at_ms)
+    value = settings_codec.encode_all_fields(
+        as_known_at(settings_codec.decode(setting.name, setting.value), level)
+    ).encode()
+    return SettingView(setting.name, Raw(value), setting.version, setting.by, setting.at_ms)
 
 
 def default_of(name: str, level: int) -> SettingView | None:
-    """A group or controller that always exists, as it is while nobody has set it."""
+    """Return the default value of a built-in settings group or controller, or None if `name` has no default."""
     group, _, key = name.partition("/")
     if group == "controller" and key in POLICIES:
         return SettingView(name, Raw(msgspec.json.encode(as_known_at(st.Controller(), level))), 0, "", 0)
@@ -60,64 +63,66 @@ def default_of(name: str, level: int) -> SettingView | None:
 
 @router.get("/settings", dependencies=[READ])
 async def listing(call: CurrentCall, query: Query[Page]) -> SettingList:
-    """All settings."""
+    """List all cluster settings."""
 
     def ask(state: State) -> tuple[list[Setting], int]:
-        return [row for _, row in sorted(state.settings.items())], state.cluster.feature_level
+        return [setting for _, setting in sorted(state.settings.items())], state.cluster.feature_level
 
-    rows, level = await read_state(call, ask, query)
-    have = {row.name for row in rows}
-    defaults = [found for name in settings_codec.GROUPS if name not in have and (found := default_of(name, level))]
-    return SettingList([*defaults, *(view_of(row, level) for row in rows)])
+    stored_settings, level = await read_state(call, ask, query)
+    stored_names = {setting.name for setting in stored_settings}
+    defaults = [
+        default for name in settings_codec.GROUPS if name not in stored_names and (default := default_of(name, level))
+    ]
+    return SettingList([*defaults, *(view_of(setting, level) for setting in stored_settings)])
 
 
 @router.get("/settings/{name:any}", dependencies=[READ])
 def show(state: CurrentState, name: str, query: Query[View]) -> SettingView:
-    """One setting."""
-    row, level = state.settings.get(name), state.cluster.feature_level
-    found = view_of(row, level) if row else default_of(name, level)
-    if found is None:
+    """Get a cluster setting."""
+    setting, level = state.settings.get(name), state.cluster.feature_level
+    view = view_of(setting, level) if setting else default_of(name, level)
+    if view is None:
         group = name.partition("/")[0]
-        if group in settings_codec.GROUPS and (needed := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
-            raise Problem(Code.NOT_FOUND, f"the setting {name} {level_sentence(needed, level)}")
+        if group in settings_codec.GROUPS and (required_level := settings_codec.GROUP_LEVELS.get(group, 1)) > level:
+            raise Problem(Code.NOT_FOUND, f"the setting {name} {level_sentence(required_level, level)}")
         if group == "config" and (branch := state.branches.get(name.removeprefix("config/"))) is not None:
             parent = branch.spec.parent
             raise Problem(
                 Code.NOT_FOUND,
-                f"{branch.branch} is a branch: it has the settings of config/{parent}, but for what "
-                f"`ringrift-node branch show {parent} {branch.spec.group}` shows",
+                f"{branch.branch} is an experiment branch and inherits the settings of config/{parent}; "
+                f"run `ringrift-node branch show {parent} {branch.spec.group}` to see its overrides",
             )
-        known, groups = settings_codec.names_at(level), settings_codec.groups_at(level)
-        near = (
+        valid_names, groups = settings_codec.names_at(level), settings_codec.groups_at(level)
+        suggestion = (
             ""
             if name in groups
             else nearest(name, [*groups, *(f"controller/{key}" for key in POLICIES), *state.settings])
         )
-        raise Problem(Code.NOT_FOUND, f"no setting {name!r} exists{near}; settings are called {known}")
-    return found
+        raise Problem(Code.NOT_FOUND, f"unknown setting {name!r}{suggestion}; valid setting names are {valid_names}")
+    return view
 
 
 @router.put("/settings/{name:any}", dependencies=[ADMIN])
 async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
-    """Change a setting.
+    """Change a cluster setting.
 
-    The value is checked before it is proposed; a bad one changes nothing.
+    The value is validated before it is committed. An invalid value is rejected and changes nothing.
     """
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
-    if why := setting_names.name_problem(name, level):
+    if reason := setting_names.name_problem(name, level):
         cleanup = f"; `ringrift-node settings remove {name}` removes the stored setting" if stored else ""
-        raise Problem(Code.INVALID, why + cleanup)
+        raise Problem(Code.INVALID, reason + cleanup)
     try:
         decoded = decode_setting(name, bytes(body.value).decode())
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    if why := await read_state(call, lambda state: setting_names.key_problem(state, name, decoded)):
-        raise Problem(Code.INVALID, f"setting {name}: {why}")
-    # The state machine checks the fields of a template; whether it can be run is for the executor to say.
+    if reason := await read_state(call, lambda state: setting_names.key_problem(state, name, decoded)):
+        raise Problem(Code.INVALID, f"setting {name}: {reason}")
+    # The state machine validates a template's fields, but only the executor code can check that it is runnable.
     if isinstance(decoded, Template):
-        wrong = templates.validate(decoded) or await asyncio.to_thread(output_patterns.slow, decoded)
-        if wrong:
-            raise Problem(Code.INVALID, f"setting {name}: {'; '.join(wrong)}")
+        errors = templates.validate(decoded) or await asyncio.to_thread(output_patterns.slow, decoded)
+        if errors:
+            raise Problem(Code.INVALID, f"setting {name}: {'; '.join(errors)}")
     if isinstance(decoded, st.Host):
         try:
             address_of(decoded)
@@ -125,12 +130,12 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
             raise Problem(Code.INVALID, f"setting {name}: {error}") from None
     if isinstance(decoded, GameConfig):
         config = decoded
-        if why := await read_state(call, lambda state: work_defaults.stage_problem(state, config)):
-            raise Problem(Code.INVALID, f"setting {name}: {why}")
+        if reason := await read_state(call, lambda state: work_defaults.stage_problem(state, config)):
+            raise Problem(Code.INVALID, f"setting {name}: {reason}")
     if isinstance(decoded, ProjectVersions):
-        project, listed = name.partition("/")[2], decoded
-        if why := await read_state(call, lambda state: versions.problem_with(state, project, listed)):
-            raise Problem(Code.INVALID, f"setting {name}: {why}")
+        project, project_versions = name.partition("/")[2], decoded
+        if reason := await read_state(call, lambda state: versions.problem_with(state, project, project_versions)):
+            raise Problem(Code.INVALID, f"setting {name}: {reason}")
     await check_level(call, name, decoded)
     value = settings_codec.encode(decoded)
     command = ChangeSetting(name=name, value=value, expected_version=body.expected_version, by=body.by)
@@ -139,27 +144,30 @@ async def change(call: CurrentCall, name: str, body: Body[Change]) -> Outcome:
 
 @router.post("/settings/remove", dependencies=[ADMIN])
 async def remove(call: CurrentCall, body: Body[SettingRemoval]) -> Outcome:
-    """Remove the setting of a controller.
+    """Remove a controller's setting.
 
-    The controller then runs with its defaults. This also removes a misspelled name that an earlier release stored.
+    The controller then runs with its defaults. This route can also remove a misspelled controller name that an earlier
+    release stored.
     """
     name = body.name
     if not name.startswith("controller/"):
-        text = f"the setting {name!r} cannot be removed, only controller/NAME can; change it or set enabled=false"
-        raise Problem(Code.INVALID, f"{text}, and for a machine use `ringrift-node fleet forget`")
+        message = (
+            f"cannot remove {name!r}: only controller/NAME settings can be removed; change it or set enabled=false"
+        )
+        raise Problem(Code.INVALID, f"{message}; to remove a machine, use `ringrift-node fleet forget`")
     level, stored = await read_state(call, lambda state: (state.cluster.feature_level, name in state.settings))
     if not settings_codec.is_removable(name, level):
-        needed = settings_codec.REMOVAL_LEVELS["controller"]
-        raise Problem(Code.INVALID, f"removing the setting {name} {level_sentence(needed, level)}")
-    if not stored and (why := setting_names.name_problem(name, level)):
-        raise Problem(Code.NOT_FOUND, why)
+        required_level = settings_codec.REMOVAL_LEVELS["controller"]
+        raise Problem(Code.INVALID, f"removing the setting {name} {level_sentence(required_level, level)}")
+    if not stored and (reason := setting_names.name_problem(name, level)):
+        raise Problem(Code.NOT_FOUND, reason)
     return await commit_once(call, ChangeSetting(name=name, value="", by=body.by), body.request_id)
 
 
 async def check_level(call: Call, name: str, value: msgspec.Struct) -> None:
-    """Raises Problem when the cluster cannot be told a setting yet."""
+    """Raise Problem if the setting's value requires a higher feature level than the cluster's."""
     level = await read_state(call, lambda state: state.cluster.feature_level)
-    if (needed := settings_codec.level_needed(name, value)) > level:
+    if (required_level := settings_codec.level_needed(name, value)) > level:
         field = later_field(value, level)
-        what = f"{field} of the setting {name}" if field else f"the setting {name}"
-        raise Problem(Code.INVALID, f"{what} {level_sentence(needed, level)}")
+        subject = f"{field} of the setting {name}" if field else f"the setting {name}"
+        raise Problem(Code.INVALID, f"{subject} {level_sentence(required_level, level)}")

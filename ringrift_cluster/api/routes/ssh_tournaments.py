@@ -1,7 +1,7 @@
-"""Tournaments on hosts that have only an SSH server: run, status and cancel.
+"""Routes that run, inspect and cancel tournaments on SSH hosts, which have no agent.
 
-A tournament is its items and nothing else. They are named after its run id, so the same request again adds nothing, and
-its status and standings are computed from them. An item that fails on a host is tried again on another one.
+Such a tournament is stored only as its work items, from which its status and standings are computed. The item IDs are
+derived from the run ID, so a repeated request adds nothing. An item that fails on one host is retried on another.
 """
 
 from __future__ import annotations
@@ -51,18 +51,19 @@ router = APIRouter(tags=["tournaments on hosts"], route_class=ApiRoute)
 
 @router.post("/ssh_tournament/run", dependencies=[SUBMIT])
 async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentStarted:
-    """Play a tournament on hosts.
+    """Start a tournament on SSH hosts.
 
-    Every pair of participants plays `games_per_matchup` games, as one item or as several.
+    Every pair of participants plays `games_per_matchup` games, in one or more work items.
 
-    The same run again adds nothing and is answered alike; another one under its id is refused. An item that fails
-    is tried again `retries` times, on another host first. `dry_run` shows the items.
+    Repeating the same request adds no items and returns the same plan. A different request with the same run ID is
+    rejected. A failed item is retried up to `retries` times, preferably on another host. With `dry_run`, the items are
+    listed but not queued.
     """
     services = call.services
-    at_ms, most = services.wall_ms(), services.limits.items
-    # Whatever a body may hold is gone through here and not on the thread of consensus, where the plan is made.
+    at_ms, max_items = services.wall_ms(), services.limits.items
+    # Parse the potentially large participant list here, because `plan` runs on the consensus thread.
     participants = tiers_of(body)
-    hosts, commands = await read_state(call, lambda state: plan(state, body, participants, at_ms, most))
+    hosts, commands = await read_state(call, lambda state: plan(state, body, participants, at_ms, max_items))
     repeats = [False] * len(commands)
     if not body.dry_run:
         for number, result in enumerate(await propose(call, commands)):
@@ -70,8 +71,14 @@ async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentS
                 raise rejection_problem(result)
             repeats[number] = bool(result.value.get("repeat"))
     shards = [
-        Shard(c.work, c.params["participant_a"], c.params["participant_b"], int(c.params["games"]), repeat)
-        for c, repeat in zip(commands, repeats, strict=True)
+        Shard(
+            command.work,
+            command.params["participant_a"],
+            command.params["participant_b"],
+            int(command.params["games"]),
+            repeat,
+        )
+        for command, repeat in zip(commands, repeats, strict=True)
     ]
     status = "planned" if body.dry_run else "repeated" if all(repeats) else "started"
     pairs = len({(shard.a, shard.b) for shard in shards})
@@ -80,46 +87,48 @@ async def run(call: CurrentCall, body: Body[SshTournamentRun]) -> SshTournamentS
 
 @router.get("/ssh_tournament/status", dependencies=[READ])
 async def status(call: CurrentCall, query: Query[SshTournamentQuery]) -> SshTournamentList | SshTournament:
-    """What a tournament on hosts has come to.
+    """Get the status and standings of a tournament on SSH hosts.
 
-    Computed from the items; each game counts once, however often its item was tried. Without `run_id`: the runs.
+    The results are computed from the work items. Each game counts once, even if its item was retried. Without `run_id`,
+    the response lists the tournaments.
     """
     if query.run_id:
         return await read_state(call, lambda state: tournament(state, query.run_id), query)
-    rows, after = await read_state(call, lambda state: page_of(state.work, query, is_first), query)
-    return SshTournamentList(await read_each(call, lambda _: rows, line), after)
+    first_items, after = await read_state(call, lambda state: page_of(state.work, query, is_first), query)
+    return SshTournamentList(await read_each(call, lambda _: first_items, line), after)
 
 
 @router.post("/ssh_tournament/cancel", dependencies=[SUBMIT])
 async def cancel(call: CurrentCall, body: Body[SshTournamentCancel]) -> SshTournamentCancelled:
-    """End a tournament on hosts.
+    """Cancel a tournament on SSH hosts.
 
-    Items that wait are cancelled and what runs is told to stop; games of completed items stay counted.
+    Pending work items are cancelled and running jobs are asked to stop. Games from completed items still count.
 
-    Again, or on a run that is over, it changes nothing. With a token each item leaves an event with its name. An item
-    that `POST /ssh_tournament/run` adds at the same time may be missed: the status is running then, so cancel again.
+    Cancelling a tournament that is already cancelled or finished has no effect. If the request uses a token, an event
+    with the token's name is recorded for each item. Items that a concurrent `POST /ssh_tournament/run` adds may be
+    missed. In that case the status is still `running`, and you should cancel again.
     """
-    # Another node may have added the run a moment ago.
-    rows, _ = await read_state(
+    # Use a linearizable read, because the tournament may have just been added through another node.
+    items, _ = await read_state(
         call, lambda state: items_of(state, body.run_id), View(consistency=Consistency.LINEARIZABLE)
     )
-    ends = [row for row in rows if row.status in OPEN_WORK]
+    open_items = [item for item in items if item.status in OPEN_WORK]
     reason, by = body.reason or f"the tournament {body.run_id} was cancelled", call.caller.name
-    commands = [CancelWork(row.work, reason) for row in ends]
+    commands = [CancelWork(item.work, reason) for item in open_items]
     results = await propose(call, [Signed(by, command) for command in commands] if by else commands)
-    # One that is refused has completed meanwhile, and counts.
-    ended = [row for row, result in zip(ends, results, strict=True) if not isinstance(result, Rejected)]
-    stopping = sum(row.status in LIVE_WORK for row in ended)
+    # A rejected cancellation means that the item has just completed, so its games count.
+    cancelled = [item for item, result in zip(open_items, results, strict=True) if not isinstance(result, Rejected)]
+    stopping = sum(item.status in LIVE_WORK for item in cancelled)
     index = call.index or 0
-    now = await read_state(call, lambda state: tournament(state, body.run_id).status)
-    return SshTournamentCancelled(body.run_id, now, len(ended), stopping, index)
+    run_status = await read_state(call, lambda state: tournament(state, body.run_id).status)
+    return SshTournamentCancelled(body.run_id, run_status, len(cancelled), stopping, index)
 
 
-#: items of a run that its status goes through
+#: Maximum number of work items examined to compute a tournament's status.
 MAX_SHARDS = 10_000
-#: participants of one run: beyond it their pairs could not be items of one run anyway
+#: Maximum number of participants. Any more would produce more pairs than a tournament can have work items.
 MAX_NAMES = 256
-#: what an attempt of a pair counts, from the side of its first participant
+#: Keys of a job's result counts, from the perspective of the first participant.
 WON, DRAWN, LOST = "wins_a", "draws", "wins_b"
 
 
@@ -127,39 +136,39 @@ def work_id(run_id: str, number: int) -> str:
     return f"ssh-tournament/{run_id}/{number}"
 
 
-def _number(row: Work, name: str) -> int:
-    """A parameter of an item as a number: whoever may add items may have given such an item any text."""
-    said = row.spec.params.get(name, "")
-    return int(said) if said.isascii() and said.isdecimal() and len(said) < 10 else 0
+def _number(item: Work, name: str) -> int:
+    """Return a work item's parameter as an integer, or 0 if it is invalid. Any submitter can set arbitrary text."""
+    text = item.spec.params.get(name, "")
+    return int(text) if text.isascii() and text.isdecimal() and len(text) < 10 else 0
 
 
 def items_of(state: State, run_id: str) -> tuple[list[Work], int]:
-    """The items of a run that are known, and how many it has. Raises Problem when nothing of it is known."""
+    """Return a tournament's retained work items and its total item count. Raises Problem if the run is unknown."""
     first = state.work.get(work_id(run_id, 0))
     if first is None:
-        raise Problem(Code.NOT_FOUND, f"no run {run_id!r} is known; it may be past its retention")
+        raise Problem(Code.NOT_FOUND, f"unknown tournament run {run_id!r}; its retention period may have expired")
     return _items_after(state, first)
 
 
 def _items_after(state: State, first: Work) -> tuple[list[Work], int]:
     total = max(1, min(_number(first, "shards"), MAX_SHARDS))
-    stem = first.work.removesuffix("0")
-    return [row for n in range(total) if (row := state.work.get(f"{stem}{n}")) is not None], total
+    id_prefix = first.work.removesuffix("0")
+    return [item for n in range(total) if (item := state.work.get(f"{id_prefix}{n}")) is not None], total
 
 
-def is_first(row: Work) -> bool:
-    """Whether an item is the first one of a run."""
-    return row.work == work_id(_run_of(row), 0)
+def is_first(item: Work) -> bool:
+    """Return whether a work item is the first item of a tournament."""
+    return item.work == work_id(_run_of(item), 0)
 
 
-def _run_of(row: Work) -> str:
-    return row.work.removeprefix("ssh-tournament/").partition("/")[0]
+def _run_of(item: Work) -> str:
+    return item.work.removeprefix("ssh-tournament/").partition("/")[0]
 
 
 def line(state: State, first: Work) -> SshTournamentLine:
-    """The run with this first item, in few words."""
-    rows, total = _items_after(state, first)
-    by_status = Counter(row.status for row in rows)
+    """Summarize the tournament whose first work item is `first`."""
+    items, total = _items_after(state, first)
+    by_status = Counter(item.status for item in items)
     return SshTournamentLine(_run_of(first), _come_to(by_status, total), by_status[WorkStatus.COMPLETED], total)
 
 
@@ -172,13 +181,13 @@ def _come_to(by_status: Counter[WorkStatus], total: int) -> str:
 
 
 def tournament(state: State, run_id: str) -> SshTournament:
-    """What a run has come to. Raises Problem when nothing of it is known."""
-    rows, total = items_of(state, run_id)
+    """Compute a tournament's status and standings. Raises Problem if the run is unknown."""
+    items, total = items_of(state, run_id)
     scores: dict[tuple[str, str], Counter[str]] = {}
-    for row in rows:
-        scores.setdefault(_pair(row), Counter()).update(_score(state, row))
-    pairs = [Pair(a, b, s.total(), s[WON], s[DRAWN], s[LOST]) for (a, b), s in scores.items()]
-    by_status = Counter(row.status for row in rows)
+    for item in items:
+        scores.setdefault(_pair(item), Counter()).update(_score(state, item))
+    pairs = [Pair(a, b, score.total(), score[WON], score[DRAWN], score[LOST]) for (a, b), score in scores.items()]
+    by_status = Counter(item.status for item in items)
     return SshTournament(
         run_id=run_id,
         status=_come_to(by_status, total),
@@ -186,57 +195,61 @@ def tournament(state: State, run_id: str) -> SshTournament:
         items_total=total,
         by_status={str(status): count for status, count in sorted(by_status.items())},
         games_done=sum(pair.games for pair in pairs),
-        games_total=sum(_number(row, "games") for row in rows),
-        items=[_item(state, row) for row in rows],
+        games_total=sum(_number(item, "games") for item in items),
+        items=[_item(state, item) for item in items],
         pairs=pairs,
         standings=_standings(pairs),
     )
 
 
-def _pair(row: Work) -> tuple[str, str]:
-    return row.spec.params.get("participant_a", ""), row.spec.params.get("participant_b", "")
+def _pair(item: Work) -> tuple[str, str]:
+    return item.spec.params.get("participant_a", ""), item.spec.params.get("participant_b", "")
 
 
-def _score(state: State, row: Work) -> dict[str, int]:
-    """Games of a completed item: its match while that counts, else what its attempt counted."""
-    if row.status is not WorkStatus.COMPLETED:
+def _score(state: State, item: Work) -> dict[str, int]:
+    """Return the wins, draws and losses of a completed work item.
+
+    Use the item's match record if there is one, and the item's own counts otherwise. A voided match contributes
+    nothing.
+    """
+    if item.status is not WorkStatus.COMPLETED:
         return {}
-    job = state.jobs.get(row.job)
-    match = state.matches.get(f"{row.job}@{job.fence}") if job is not None else None
+    job = state.jobs.get(item.job)
+    match = state.matches.get(f"{item.job}@{job.fence}") if job is not None else None
     if match is None:
-        return {name: row.counts.get(name, 0) for name in (WON, DRAWN, LOST)}
+        return {name: item.counts.get(name, 0) for name in (WON, DRAWN, LOST)}
     if match.voided:
         return {}
     score = score_of(match.result.tally)
-    return dict(zip((WON, DRAWN, LOST), score if match.result.a == _pair(row)[0] else score[::-1], strict=True))
+    return dict(zip((WON, DRAWN, LOST), score if match.result.a == _pair(item)[0] else score[::-1], strict=True))
 
 
-def _item(state: State, row: Work) -> ItemState:
-    job = state.jobs.get(row.job) or state.jobs.get(f"{row.work}.{row.grants}")
-    games = _number(row, "games")
-    host, reason = (job.peer if job else ""), row.reason if row.status is not WorkStatus.COMPLETED else ""
-    return ItemState(row.work, *_pair(row), games, row.status, row.attempts, host, reason, row.failed_on)
+def _item(state: State, item: Work) -> ItemState:
+    job = state.jobs.get(item.job) or state.jobs.get(f"{item.work}.{item.grants}")
+    games = _number(item, "games")
+    host, reason = (job.peer if job else ""), item.reason if item.status is not WorkStatus.COMPLETED else ""
+    return ItemState(item.work, *_pair(item), games, item.status, item.attempts, host, reason, item.failed_on)
 
 
 def _standings(pairs: Iterable[Pair]) -> list[Standing]:
-    sides: dict[str, Counter[str]] = {}
+    scores: dict[str, Counter[str]] = {}
     for pair in pairs:
-        sides.setdefault(pair.a, Counter()).update(won=pair.wins_a, drawn=pair.draws, lost=pair.wins_b)
-        sides.setdefault(pair.b, Counter()).update(won=pair.wins_b, drawn=pair.draws, lost=pair.wins_a)
-    rows = [
-        Standing(name, s.total(), s["won"], s["drawn"], s["lost"], s["won"] + s["drawn"] / 2)
-        for name, s in sides.items()
+        scores.setdefault(pair.a, Counter()).update(won=pair.wins_a, drawn=pair.draws, lost=pair.wins_b)
+        scores.setdefault(pair.b, Counter()).update(won=pair.wins_b, drawn=pair.draws, lost=pair.wins_a)
+    standings = [
+        Standing(name, score.total(), score["won"], score["drawn"], score["lost"], score["won"] + score["drawn"] / 2)
+        for name, score in scores.items()
     ]
-    return sorted(rows, key=lambda row: (-row.points, row.participant))
+    return sorted(standings, key=lambda standing: (-standing.points, standing.participant))
 
 
 def tiers_of(body: SshTournamentRun) -> list[str]:
-    """The participants by name. Raises Problem."""
+    """Return the participant names, expanding tier ranges such as D1-D5. Raises Problem if they are invalid."""
     if body.tiers and body.participants:
-        raise Problem(Code.INVALID, "tiers and participants are two names for one thing; give one of them")
-    said = body.tiers or body.participants
+        raise Problem(Code.INVALID, "`tiers` is an alias for `participants`; specify only one of them")
+    requested = body.tiers or body.participants
     names: list[str] = []
-    for name in said.split(",", MAX_NAMES) if isinstance(said, str) else said:
+    for name in requested.split(",", MAX_NAMES) if isinstance(requested, str) else requested:
         first, dash, last = name.strip().partition("-")
         number, end = first[1:], last[1:]
         if dash and first[:1] == last[:1] == "D" and number.isdecimal() and end.isdecimal() and len(end) < 4:
@@ -244,23 +257,29 @@ def tiers_of(body: SshTournamentRun) -> list[str]:
         else:
             names.append(name.strip())
         if len(names) > MAX_NAMES:
-            raise Problem(Code.INVALID, f"a tournament takes at most {MAX_NAMES} participants")
-    bad = [name for name in names if not 0 < len(name) <= 32]
-    if bad or len(set(names)) < len(names) or len(names) < 2:
-        raise Problem(Code.INVALID, f"a tournament takes two or more different participants, not {', '.join(names)!r}")
+            raise Problem(Code.INVALID, f"too many participants: a tournament supports at most {MAX_NAMES}")
+    invalid_names = [name for name in names if not 0 < len(name) <= 32]
+    if invalid_names or len(set(names)) < len(names) or len(names) < 2:
+        raise Problem(
+            Code.INVALID,
+            f"invalid participants {', '.join(names)!r}: expected at least 2 distinct names of 1 to 32 characters",
+        )
     return names
 
 
-def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: int, most: int) -> list[AddWork]:
-    """The items of a run: the same for the same body. `needs` is what one takes. Raises Problem."""
-    each = body.games_per_shard or body.games_per_matchup
-    shards = len(names) * (len(names) - 1) // 2 * -(-body.games_per_matchup // each)
-    if shards > most:
-        raise Problem(Code.INVALID, f"{len(names)} participants make {shards} items, {most} are taken in one run")
+def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: int, max_items: int) -> list[AddWork]:
+    """Build a tournament's work items deterministically. Raises Problem if there are more than `max_items`."""
+    games_per_item = body.games_per_shard or body.games_per_matchup
+    shards = len(names) * (len(names) - 1) // 2 * -(-body.games_per_matchup // games_per_item)
+    if shards > max_items:
+        raise Problem(Code.INVALID, f"{len(names)} participants require {shards} work items; the limit is {max_items}")
     pairs = combinations(names, 2)
-    games = [min(each, body.games_per_matchup - played) for played in range(0, body.games_per_matchup, each)]
+    games = [
+        min(games_per_item, body.games_per_matchup - played)
+        for played in range(0, body.games_per_matchup, games_per_item)
+    ]
     labels = needs.labels if SSH in needs.labels else (SSH, *needs.labels)
-    common = {
+    common_params = {
         "run_id": body.run_id,
         "shards": str(shards),
         "board": body.board,
@@ -271,46 +290,49 @@ def to_commands(body: SshTournamentRun, names: list[str], needs: Needs, at_ms: i
         "nn_model_id": body.nn_model_id,
         **{name: as_text(value) for name, value in body.params.items()},
     }
-    made = []
+    commands = []
     for number, ((a, b), count) in enumerate((pair, count) for pair in pairs for count in games):
         pair = {"participant_a": a, "participant_b": b, "games": str(count), "seed": str(body.seed + number)}
-        made.append(
+        commands.append(
             AddWork(
                 work=work_id(body.run_id, number),
                 work_type=WORK_TYPE,
                 config=f"{body.board}_{body.num_players}p",
                 priority=body.priority,
                 template=body.template,
-                params=common | pair,
+                params=common_params | pair,
                 needs=replace(needs, labels=labels, peers=body.hosts),
                 max_attempts=body.retries + 1,
                 timeout_ms=round(body.job_timeout_sec * 1000),
                 at_ms=at_ms,
             )
         )
-    return made
+    return commands
 
 
 def plan(
-    state: State, body: SshTournamentRun, names: list[str], at_ms: int, most: int
+    state: State, body: SshTournamentRun, names: list[str], at_ms: int, max_items: int
 ) -> tuple[list[str], list[AddWork]]:
-    """The hosts of a run and its items, when all is there that it takes. Raises Problem."""
-    known = [name for name, setting in state.hosts().items() if setting.enabled]
-    missing = [name for name in body.hosts if name not in known]
-    if not known:
-        raise Problem(Code.NOT_FOUND, "there is no host to play on yet; describe one in a setting host/NAME")
-    if missing:
-        raise Problem(Code.NOT_FOUND, f"no host is called {', '.join(missing)}; hosts are {', '.join(known)}")
+    """Return a tournament's hosts and work items. Raises Problem for a missing prerequisite or a run ID conflict."""
+    enabled_hosts = [name for name, setting in state.hosts().items() if setting.enabled]
+    unknown_hosts = [name for name in body.hosts if name not in enabled_hosts]
+    if not enabled_hosts:
+        raise Problem(Code.NOT_FOUND, "no SSH hosts are enabled; define one in a host/NAME setting")
+    if unknown_hosts:
+        raise Problem(
+            Code.NOT_FOUND,
+            f"unknown SSH hosts: {', '.join(unknown_hosts)}; available hosts: {', '.join(enabled_hosts)}",
+        )
     template = state.template(body.template)
     if template is None:
-        raise Problem(Code.NOT_FOUND, f"no setting template/{body.template} exists; add it, or name another template")
-    commands = to_commands(body, names, body.needs or template.needs or Needs(), at_ms, most)
-    old = state.work.get(commands[0].work)
-    if old is None and (lacking := templates.missing(template, commands[0], ())):
-        text = (
-            f"template {body.template!r} asks for {', '.join(lacking)}, which the run does not give; add it to params"
+        raise Problem(Code.NOT_FOUND, f"unknown setting template/{body.template}; add it or specify another template")
+    commands = to_commands(body, names, body.needs or template.needs or Needs(), at_ms, max_items)
+    existing_item = state.work.get(commands[0].work)
+    if existing_item is None and (missing_params := templates.missing(template, commands[0], ())):
+        message = (
+            f"missing parameters for template {body.template!r}: {', '.join(missing_params)}; add them to `params`"
         )
-        raise Problem(Code.INVALID, text)
-    if old is not None and replace(old.spec, at_ms=0) != replace(commands[0], at_ms=0):
-        raise Problem(Code.CONFLICT, f"the run {body.run_id!r} exists with other content; choose another run_id")
-    return list(body.hosts) or known, commands
+        raise Problem(Code.INVALID, message)
+    if existing_item is not None and replace(existing_item.spec, at_ms=0) != replace(commands[0], at_ms=0):
+        raise Problem(Code.CONFLICT, f"run {body.run_id!r} already exists with other settings; choose another run_id")
+    return list(body.hosts) or enabled_hosts, commands

@@ -1,4 +1,4 @@
-"""The status page of the cluster, the probes of supervisors, and the table of errors."""
+"""Routes for the cluster status, liveness and readiness probes, and the list of error codes."""
 
 from __future__ import annotations
 
@@ -47,82 +47,88 @@ probes_router = APIRouter(tags=["probes"], route_class=ApiRoute)
 
 
 def liveness(services: Services) -> Health:
-    """Whether this process works. A missing leader or quorum is no fault of it."""
-    now = services.replica.status()
+    """Report whether this process is healthy. A missing leader or quorum does not make it unhealthy."""
+    status = services.replica.status()
     ages = {name: round(age, 3) for name, age in services.process.loop_ages().items()}
-    stall = services.limits.stall_s
-    wrong = [f"the {name} loop has not turned for {age:.1f} s" for name, age in ages.items() if age > stall]
-    if now.halted is not None:
-        wrong.append(f"the replica has stopped: {now.halted}")
+    stall_limit_s = services.limits.stall_s
+    problems = [
+        f"the {name} loop has been stalled for {age:.1f} s" for name, age in ages.items() if age > stall_limit_s
+    ]
+    if status.halted is not None:
+        problems.append(f"the replica has stopped: {status.halted}")
     return Health(
-        status="failing" if wrong else "ok",
-        healthy=not wrong,
-        node_id=now.node_id,
-        role=now.role,
-        leader_id=now.leader_id,
+        status="failing" if problems else "ok",
+        healthy=not problems,
+        node_id=status.node_id,
+        role=status.role,
+        leader_id=status.leader_id,
         uptime_seconds=round(services.monotonic_s() - services.process.started_s, 3),
         loops=ages,
-        problems=wrong,
+        problems=problems,
         timestamp=services.wall_ms() / 1000,
     )
 
 
 @probes_router.get("/health", responses={503: {}})
 async def health(call: CurrentCall) -> Health:
-    """Is the process alive?
+    """Check whether the node process is alive.
 
-    200 or 503. Never depends on a quorum, so a supervisor does not restart nodes for want of a leader.
+    The response status is 200 or 503. It does not depend on a quorum, so a process supervisor will not restart nodes
+    just because there is no leader.
     """
-    found = liveness(call.services)
-    call.status = 200 if found.healthy else 503
-    return found
+    report = liveness(call.services)
+    call.status = 200 if report.healthy else 503
+    return report
 
 
 @probes_router.get("/probes/{peer_id:any}", dependencies=[NODE])
 async def probe(call: CurrentCall, peer_id: str) -> Probed:
-    """Does another node answer this one?
+    """Check whether this node can reach another node.
 
-    The leader asks so before it takes a silent node for dead. Only a node's own address is dialled.
+    The leader sends this request before it declares an unresponsive node dead. Only the target node's registered
+    address is contacted.
     """
-    seen = await call.services.replica.read(lambda state: state.peers.get(peer_id))
-    if seen.value is None or not seen.value.address:
-        raise Problem(Code.NOT_FOUND, f"no address of a peer {peer_id!r} is known here")
+    peer_read = await call.services.replica.read(lambda state: state.peers.get(peer_id))
+    if peer_read.value is None or not peer_read.value.address:
+        raise Problem(Code.NOT_FOUND, f"this node does not know an address for node {peer_id!r}")
     http = call.services.links.http
-    return Probed(peer_id, http is not None and await node_answers(http, peer_id, seen.value.address))
+    return Probed(peer_id, http is not None and await node_answers(http, peer_id, peer_read.value.address))
 
 
-def readiness(now: ReplicaStatus, closing: bool) -> Readiness:
-    """Whether requests should be sent here."""
+def readiness(status: ReplicaStatus, closing: bool) -> Readiness:
+    """Report whether this node is ready to serve requests."""
     if closing:
-        return Readiness(False, "this node is leaving")
-    if now.halted is not None:
-        return Readiness(False, f"the replica has stopped: {now.halted}")
-    if now.trouble and not now.ready:
-        return Readiness(False, f"this node cannot follow the cluster: {now.trouble}")
-    if now.role == "follower" and not now.cluster_id:
-        return Readiness(False, "this node has not heard of any voter yet")
-    if now.leader_id is None:
+        return Readiness(False, "this node is shutting down")
+    if status.halted is not None:
+        return Readiness(False, f"the replica has stopped: {status.halted}")
+    if status.trouble and not status.ready:
+        return Readiness(False, f"this node cannot replicate the cluster state: {status.trouble}")
+    if status.role == "follower" and not status.cluster_id:
+        return Readiness(False, "this node has not reached any voter yet")
+    if status.leader_id is None:
         return Readiness(False, "no leader is known; at least a majority of the voters must be up")
-    if not now.ready:
-        return Readiness(False, f"the log is still being caught up with: {now.applied} of {now.commit} applied")
-    return Readiness(True, now.read_only or "")
+    if not status.ready:
+        return Readiness(
+            False, f"this node is catching up with the Raft log: {status.applied} of {status.commit} applied"
+        )
+    return Readiness(True, status.read_only or "")
 
 
 @probes_router.get("/ready", responses={503: {}})
 async def ready(call: CurrentCall) -> Readiness:
-    """May it get traffic?
+    """Check whether the node is ready to serve requests.
 
-    200, or 503 with the reason.
+    The response status is 200 if the node is ready, or 503 with the reason if it is not.
     """
-    found = readiness(call.services.replica.status(), call.services.process.closing())
-    call.status = 200 if found.ready else 503
-    return found
+    report = readiness(call.services.replica.status(), call.services.process.closing())
+    call.status = 200 if report.ready else 503
+    return report
 
 
 router = APIRouter(tags=["status"], route_class=ApiRoute)
 
 
-#: the loop that makes selfplay work
+#: Name of the controller that queues self-play work.
 SCHEDULER = "population"
 
 
@@ -130,8 +136,8 @@ def _healthy(loop: LoopStatus) -> bool:
     return not loop.enabled or not loop.last_error
 
 
-def _subscriptions(services: Services, now: ReplicaStatus, loops: dict[str, LoopStatus]) -> Subscriptions:
-    follows_log = now.halted is None and now.ready and now.leader_id is not None
+def _subscriptions(services: Services, status: ReplicaStatus, loops: dict[str, LoopStatus]) -> Subscriptions:
+    follows_log = status.halted is None and status.ready and status.leader_id is not None
     flags = {
         "daemon_events": services.agent().healthy,
         "feedback_signals": follows_log,
@@ -141,80 +147,82 @@ def _subscriptions(services: Services, now: ReplicaStatus, loops: dict[str, Loop
     return Subscriptions(**flags, all_healthy=not failed, critical_failed=failed)
 
 
-def _old_loops(loops: dict[str, LoopStatus], now: ReplicaStatus) -> dict[str, LoopStatus]:
-    """The loops of the former orchestrator: those of today that do their work."""
-    shown = {}
-    for name, (done_by, does) in OLD_LOOPS.items():
-        found = loops.get(done_by, LoopStatus(enabled=False, running=False))
-        if done_by in CONTROLLERS and now.role != "leader":
-            found = LoopStatus(enabled=True, running=False)
-            leader = f" {now.leader_id}; ask it when that ran last" if now.leader_id else ", and there is none"
+def _old_loops(loops: dict[str, LoopStatus], status: ReplicaStatus) -> dict[str, LoopStatus]:
+    """Map each loop name of the legacy orchestrator to the status of the loop that now does its work."""
+    legacy_loops = {}
+    for name, (done_by, description) in OLD_LOOPS.items():
+        loop_status = loops.get(done_by, LoopStatus(enabled=False, running=False))
+        if done_by in CONTROLLERS and status.role != "leader":
+            loop_status = LoopStatus(enabled=True, running=False)
+            leader = f" {status.leader_id}; query it for the last run time" if status.leader_id else " (currently none)"
             done_by = f"{done_by}, on the leader{leader}"
-        shown[name] = structs.replace(found, done_by=done_by, does=found.does or does)
-    return shown
+        legacy_loops[name] = structs.replace(loop_status, done_by=done_by, does=loop_status.does or description)
+    return legacy_loops
 
 
-def compose(services: Services, view: Overview, stalled: Why | None, worries: tuple[Alarm, ...], index: int) -> Status:
-    """The page from a counted view and the published values of this node."""
-    now = services.replica.status()
+def compose(
+    services: Services, overview: Overview, stalled: Why | None, alarms: tuple[Alarm, ...], index: int
+) -> Status:
+    """Build the `/status` response from the cluster overview and this node's published status."""
+    status = services.replica.status()
     loops = dict(services.process.loops())
     agent = services.agent()
     if "agent" in loops and agent.last_pass_at_ms:
-        # The task runs for ever; what ran last is a pass of the agent.
+        # The agent task never exits, so report its latest reconciliation pass as the last run.
         loops["agent"] = structs.replace(loops["agent"], last_run=agent.last_pass_at_ms / 1000)
     storage = services.files.storage()
-    if storage is not None and storage.orphans and view.cluster.feature_level < ORPHANS_LEVEL:
-        # Below that level the state has no counts, so a node can report only its own orphans.
-        worries = (*worries, orphans.alarm_for(storage.orphans))
+    if storage is not None and storage.orphans and overview.cluster.feature_level < ORPHANS_LEVEL:
+        # Below `ORPHANS_LEVEL`, the cluster state has no orphan counts, so a node can report only its own orphans.
+        alarms = (*alarms, orphans.alarm_for(storage.orphans))
     scheduler_healthy = SCHEDULER not in loops or _healthy(loops[SCHEDULER])
     return answer_from(
         Status,
-        view.cluster,
-        view,
-        now,
+        overview.cluster,
+        overview,
+        status,
         services.process,
-        is_leader=now.role == "leader",
+        is_leader=status.role == "leader",
         leader_address=services.leader_address(),
-        alive_peers=view.peers_by_status.get(PeerStatus.ALIVE, 0),
-        total_peers=view.peers_total,
-        known_peers=view.peers_total,
+        alive_peers=overview.peers_by_status.get(PeerStatus.ALIVE, 0),
+        total_peers=overview.peers_total,
+        known_peers=overview.peers_total,
         uptime_seconds=round(services.monotonic_s() - services.process.started_s, 3),
-        selfplay_jobs=view.live_jobs_by_type.get("selfplay", 0),
-        training_jobs=view.live_jobs_by_type.get("training", 0),
-        jobs=view.live_jobs_by_type,
-        work_queue=Queue(sum(view.work_by_status.values()), view.work_by_status, view.work_by_type),
+        selfplay_jobs=overview.live_jobs_by_type.get("selfplay", 0),
+        training_jobs=overview.live_jobs_by_type.get("training", 0),
+        jobs=overview.live_jobs_by_type,
+        work_queue=Queue(sum(overview.work_by_status.values()), overview.work_by_status, overview.work_by_type),
         managers=Managers(
             JobsHealth(agent.healthy, agent.jobs_active, agent.last_pass_at_ms / 1000, agent.not_ready),
             SyncHealth(
                 storage is None or not storage.last_error,
-                view.artifacts,
+                overview.artifacts,
                 storage.listed_at_ms / 1000 if storage else 0.0,
                 storage.last_error if storage else "",
             ),
-            SchedulerHealth(scheduler_healthy, len(view.totals)),
+            SchedulerHealth(scheduler_healthy, len(overview.totals)),
         ),
-        loops={**loops, **_old_loops(loops, now)},
-        event_subscription_status=_subscriptions(services, now, loops),
-        voter_quorum_ok=now.leader_id is not None and now.halted is None,
+        loops={**loops, **_old_loops(loops, status)},
+        event_subscription_status=_subscriptions(services, status, loops),
+        voter_quorum_ok=status.leader_id is not None and status.halted is None,
         index=index,
-        digest=now.chain,
-        lag=max(now.commit - now.applied, 0),
+        digest=status.chain,
+        lag=max(status.commit - status.applied, 0),
         complaints=services.process.complaints(),
         stalled=stalled,
-        alarms=worries,
+        alarms=alarms,
         branches={
             row.branch: BranchOf(row.spec.parent, row.spec.group, row.status is BranchStatus.RUNNING)
-            for row in view.branches
+            for row in overview.branches
         },
     )
 
 
 @router.get("/status", dependencies=[READ])
 async def page(call: CurrentCall, query: Query[View]) -> Status:
-    """The whole cluster on one page.
+    """Get an overview of the whole cluster.
 
-    Answered from counters that are kept in step with every entry, whatever the size of the tables. Alarms of a cluster
-    of hundreds of machines may be some seconds old.
+    The response is built from incrementally updated counters, so its cost does not depend on the size of the cluster
+    state. In a cluster with hundreds of machines, alerts may be a few seconds old.
     """
 
     def ask(state: State) -> tuple[Overview, Worries]:
@@ -226,7 +234,7 @@ async def page(call: CurrentCall, query: Query[View]) -> Status:
 
 @router.get("/progress", dependencies=[READ])
 def progress(state: CurrentState, query: Query[View]) -> LoopProgress:
-    """How far the improvement loop is."""
+    """Get the progress of the training pipeline."""
     view = queries.overview(state)
     counts = view.work_by_status
     return LoopProgress(
@@ -245,16 +253,17 @@ def _kind(code: str) -> ProblemKind:
 
 @router.get("/problems", dependencies=[READ])
 async def problem_kinds(call: CurrentCall) -> ProblemKinds:
-    """Everything that can go wrong.
+    """List all error codes.
 
-    The table from error code to status; `type` in a problem document points into it.
+    Each entry maps an error code to its HTTP status. The `type` field of a problem document links to the corresponding
+    entry.
     """
     return ProblemKinds([_kind(code) for code in TABLE])
 
 
 @router.get("/problems/{code}", dependencies=[READ])
 async def problem_kind(call: CurrentCall, code: str) -> ProblemKind:
-    """One error code."""
+    """Get the description of an error code."""
     if code not in TABLE:
-        raise Problem(Code.NOT_FOUND, f"no error code is called {code!r}; see /problems")
+        raise Problem(Code.NOT_FOUND, f"unknown error code {code!r}; GET /problems lists all codes")
     return _kind(code)

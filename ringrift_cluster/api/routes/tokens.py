@@ -1,4 +1,4 @@
-"""Tokens: create, list and revoke them, and exchange a join token for a node's own."""
+"""Routes that create, list and revoke tokens, and exchange a join token for a node token."""
 
 from __future__ import annotations
 
@@ -21,30 +21,33 @@ router = APIRouter(tags=["tokens"], route_class=ApiRoute)
 
 @router.get("/tokens", dependencies=[ADMIN])
 def listing(state: CurrentState, query: Query[Page]) -> TokenList:
-    """All tokens.
+    """List all tokens.
 
-    Those that are over stay for a week. The configured token, which is the root of all, is not among them.
+    Tokens that are no longer valid remain listed for a week. The root token from the node configuration is not listed.
     """
-    rows = [row for _, row in sorted(state.tokens.items())]
+    tokens = [token for _, token in sorted(state.tokens.items())]
     return TokenList(
-        [answer_from(TokenView, row, node_id=row.peer) for row in rows[: query.limit]], len(rows), state.now_ms
+        [answer_from(TokenView, token, node_id=token.peer) for token in tokens[: query.limit]],
+        len(tokens),
+        state.now_ms,
     )
 
 
 @router.get("/tokens/own", dependencies=[READ])
 async def own(call: CurrentCall) -> OwnToken:
-    """What the token of this request is good for.
+    """Get the name and permissions of the caller's token.
 
-    Its name is empty where the cluster asks for no tokens; there everybody may do everything.
+    If the cluster does not require tokens, the name is empty and every caller has all permissions.
     """
     return OwnToken(call.caller.name, call.caller.scope, sorted(GRANTS[call.caller.scope]))
 
 
 @router.post("/tokens", dependencies=[ADMIN])
 async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
-    """Make a token.
+    """Create a token.
 
-    The secret of the answer is in no log. An answer that was lost is lost: revoke the token, make another.
+    The secret appears only in the response and is never logged. If the response is lost, revoke the token and create
+    another.
     """
     secret = "" if body.sha256 else fresh_secret()
     command = CreateToken(
@@ -61,21 +64,25 @@ async def make(call: CurrentCall, body: Body[NewToken]) -> Made:
 
 @router.post("/tokens/revoke", dependencies=[ADMIN])
 async def revoke(call: CurrentCall, body: Body[Revocation]) -> Outcome:
-    """End a token at once.
+    """Revoke a token immediately.
 
-    Every node refuses it as soon as it has applied the answer's index. False: it was over already.
+    Each node rejects the token as soon as it has applied the Raft log index in the response. The result is false if the
+    token was already invalid.
     """
     return await commit(call, RevokeToken(name=body.name, reason=body.reason))
 
 
 @router.post("/tokens/join", dependencies=[JOIN])
 async def join(call: CurrentCall, body: Body[Joining]) -> Joined:
-    """Trade a join token for a node's own.
+    """Exchange a join token for a node token.
 
-    Sent to a voter, with the join token as the bearer. A repeat with the same hash takes no second use.
+    Send this request to a voter, with the join token as the bearer token. Repeating the request with the same hash does
+    not consume another use of the join token.
     """
     if call.caller.scope is not Scope.JOIN:
-        said = f"token {call.caller.name!r} is none" if call.caller.name else "no token is asked for here"
-        raise Problem(Code.INVALID, f"a node joins with a join token, and {said}")
+        reason = (
+            f"token {call.caller.name!r} has a different scope" if call.caller.name else "this node does not use tokens"
+        )
+        raise Problem(Code.INVALID, f"joining requires a join token, but {reason}")
     outcome = await commit(call, RedeemToken(join=call.caller.name, peer=body.node_id, sha256=body.sha256))
     return Joined(node_token_name(body.node_id), outcome.index)

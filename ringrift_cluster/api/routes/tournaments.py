@@ -1,4 +1,4 @@
-"""Tournaments of models and baselines: start, bracket, results from outside, list, cancel."""
+"""Routes that start, inspect and cancel tournaments of models and baselines, and record external results."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ from statemachine.types import Format
 
 router = APIRouter(tags=["tournaments"], route_class=ApiRoute)
 
-#: pairs that have met, of which ratings are computed
+#: Maximum number of pairings for which tournament ratings are computed.
 MAX_RATED = 5_000
 
 
@@ -55,31 +55,34 @@ MAX_RATED = 5_000
 async def start(call: CurrentCall, body: Body[NewTournament]) -> TournamentStarted:
     """Start a tournament.
 
-    Its matches are evaluations like any other, a little less urgent than the tests that decide promotions.
+    Its matches run as ordinary evaluation jobs, at a slightly lower priority than gating matches.
 
-    The same tournament again changes nothing. An unknown player is named, with those that are meant perhaps.
+    Repeating the same request has no effect. If a player is unknown, the error suggests similar names.
     """
-    form = read_format(body.format)
-    words = split_commas(body.players if isinstance(body.players, str) else ",".join(body.players))
-    if body.rounds and form is not Format.SWISS:
-        raise Problem(Code.INVALID, f"only a swiss tournament has a number of rounds; a {form} has as many as it needs")
-    command, outcome = await start_plan(call, body, body.tournament_id, words, form, body.games, rounds=body.rounds)
-    return TournamentStarted(command.plan, outcome.result["status"], form, [*command.players], outcome.index)
+    plan_format = read_format(body.format)
+    player_names = split_commas(body.players if isinstance(body.players, str) else ",".join(body.players))
+    if body.rounds and plan_format is not Format.SWISS:
+        raise Problem(Code.INVALID, f"`rounds` applies only to swiss tournaments; omit it for the {plan_format} format")
+    command, outcome = await start_plan(
+        call, body, body.tournament_id, player_names, plan_format, body.games, rounds=body.rounds
+    )
+    return TournamentStarted(command.plan, outcome.result["status"], plan_format, [*command.players], outcome.index)
 
 
 @router.get("/tournament/bracket", dependencies=[READ])
 async def bracket(call: CurrentCall, query: Query[TournamentQuery]) -> Tournament:
-    """Matches and standings of a tournament.
+    """Get a tournament's matches and standings.
 
-    Computed from the counted matches. `elo` is the distance from the mean of the players, from these games alone.
+    The standings are computed from the recorded matches. `elo` is relative to the mean of all players and uses only
+    this tournament's games.
     """
-    found = await read_plan(call, query.tournament_id, query, tests=False)
-    return await asyncio.to_thread(_view, found, await _ratings(call.services, found))
+    plan_rows = await read_plan(call, query.tournament_id, query, tests=False)
+    return await asyncio.to_thread(_view, plan_rows, await _ratings(call.services, plan_rows))
 
 
-def _view(found: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
-    plan, spec = found.plan, found.plan.spec
-    reading = read(plan, found.results)
+def _view(plan_rows: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
+    plan, spec = plan_rows.plan, plan_rows.plan.spec
+    reading = read(plan, plan_rows.results)
     return Tournament(
         tournament_id=spec.plan,
         config=spec.config,
@@ -89,74 +92,80 @@ def _view(found: PlanRows, elo: dict[str, tuple[float, float]]) -> Tournament:
         reason=plan.reason,
         description=spec.note,
         games=spec.games,
-        matches_done=sum(one.over and NOBODY not in (one.a, one.b) for one in reading.meetings),
-        matches=[match_view(one) for one in reading.meetings],
+        matches_done=sum(pairing.over and NOBODY not in (pairing.a, pairing.b) for pairing in reading.meetings),
+        matches=[match_view(pairing) for pairing in reading.meetings],
         standings=[_place(line, *elo.get(line.player, (None, None))) for line in reading.table],
-        names=found.names,
+        names=plan_rows.names,
     )
 
 
 def _place(line: Line, elo: float | None, elo_error: float | None) -> Place:
-    halves = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
-    return Place(**structs.asdict(line) | halves, elo=elo, elo_error=elo_error)
+    points = {name: getattr(line, name) / 2 for name in ("points", "opponents", "game_points")}
+    return Place(**structs.asdict(line) | points, elo=elo, elo_error=elo_error)
 
 
-def match_view(one: Meeting) -> MatchView:
-    status = "over" if one.over else "waiting" if one.a is None or one.b is None else "open"
-    points = one.points_a / 2, one.points_b / 2
-    return MatchView(one.name, one.round, one.a, one.b, *points, one.games, status, one.winner, one.note)
+def match_view(pairing: Meeting) -> MatchView:
+    status = "over" if pairing.over else "waiting" if pairing.a is None or pairing.b is None else "open"
+    points = pairing.points_a / 2, pairing.points_b / 2
+    return MatchView(
+        pairing.name, pairing.round, pairing.a, pairing.b, *points, pairing.games, status, pairing.winner, pairing.note
+    )
 
 
-async def _ratings(services: Services, found: PlanRows) -> dict[str, tuple[float, float]]:
-    """The players' distances from their mean, with half of the interval.
+async def _ratings(services: Services, plan_rows: PlanRows) -> dict[str, tuple[float, float]]:
+    """Return each player's Elo relative to the mean, with the half-width of its confidence interval.
 
-    None while some have not met, over others; and none for more pairs than can be fitted in a moment.
+    The result is empty if some players are not yet connected through common opponents, or if there are too many
+    pairings to fit quickly.
     """
-    results = found.results
+    results = plan_rows.results
     if len(results) > MAX_RATED or not _connected(results):
         return {}
-    table = ConfigResults(f"plan {found.plan.spec.plan}", tuple(results.values()), {})
-    rows = await services.ratings.of(table, pinned={})
-    half = half_interval(INTERVAL_ERROR)
-    return {row.participant: (row.elo - UNANCHORED_ELO, half * row.stderr) for row in rows}
+    table = ConfigResults(f"plan {plan_rows.plan.spec.plan}", tuple(results.values()), {})
+    rankings = await services.ratings.of(table, pinned={})
+    half_width = half_interval(INTERVAL_ERROR)
+    return {ranking.participant: (ranking.elo - UNANCHORED_ELO, half_width * ranking.stderr) for ranking in rankings}
 
 
 def _connected(results: Results) -> bool:
-    """Whether everybody who played can be compared with everybody else who did."""
+    """Return whether the results connect all players, directly or through common opponents."""
     groups: list[set[str]] = []
-    for pair in ({row.a, row.b} for row in results.values()):
-        met = [group for group in groups if not group.isdisjoint(pair)]
+    for pair in ({result.a, result.b} for result in results.values()):
+        overlapping = [group for group in groups if not group.isdisjoint(pair)]
         groups = [group for group in groups if group.isdisjoint(pair)]
-        groups.append(pair.union(*met))
+        groups.append(pair.union(*overlapping))
     return len(groups) == 1
 
 
 @router.post("/tournament/result", dependencies=[SUBMIT])
 async def result(call: CurrentCall, body: Body[MatchGames]) -> Outcome:
-    """Count games of a match that were played elsewhere.
+    """Record tournament games that were played outside the cluster.
 
-    Counted once by `game_id`, for the bracket and for the ratings. Only a match that is open takes games.
+    The games count toward the standings and the ratings. Submissions are deduplicated by `game_id`. The match must
+    still be open.
     """
     return await record_games(call, body, body.tournament_id, (body.a, body.b), tests=False, match=body.match)
 
 
 @router.get("/tournament/list", dependencies=[READ])
 def listing(state: CurrentState, query: Query[PlanFilter]) -> TournamentList:
-    """Tournaments, newest first."""
+    """List tournaments, newest first."""
     check_status(query.status, PlanStatus)
-    rows, after = page_of_plans(state, query, tests=False)
-    return TournamentList([_line(row) for row in rows], after)
+    plans, after = page_of_plans(state, query, tests=False)
+    return TournamentList([_line(plan) for plan in plans], after)
 
 
-def _line(row: Plan) -> TournamentLine:
-    spec, players = row.spec, len(row.spec.players)
-    return TournamentLine(spec.plan, spec.config, spec.format, row.status, players, spec.games, row.winner, row.reason)
+def _line(plan: Plan) -> TournamentLine:
+    spec, players = plan.spec, len(plan.spec.players)
+    return TournamentLine(
+        spec.plan, spec.config, spec.format, plan.status, players, spec.games, plan.winner, plan.reason
+    )
 
 
 @router.post("/tournament/cancel", dependencies=[SUBMIT])
 async def cancel(call: CurrentCall, body: Body[TournamentCancel]) -> Outcome:
-    """End a tournament.
+    """Cancel a tournament.
 
-    What waits is taken out of the queue. Games that were counted stay in the ratings.
+    Pending work items are removed from the queue. Games that were already recorded still count toward the ratings.
     """
     return await cancel_plan(call, body.tournament_id, body.reason, tests=False)

@@ -1,4 +1,4 @@
-"""Run a template on a node once, outside the queue, to see if it works."""
+"""Route that tests a job template by running it once on a node, outside the work queue."""
 
 from __future__ import annotations
 
@@ -23,25 +23,29 @@ router = APIRouter(tags=["workload"], route_class=ApiRoute)
 @router.post(
     "/workload/try",
     dependencies=[ADMIN, STREAM],
-    responses=produces({"application/x-ndjson": "A line for its start, each progress, and its end."}, "unreachable"),
+    responses=produces(
+        {"application/x-ndjson": "One line each for the start, every progress update, and the result."}, "unreachable"
+    ),
 )
 async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
-    """Run a template on a node, outside the queue.
+    """Run a job template once on a node, outside the work queue.
 
-    It gets a directory, a shim and a verdict like a job of the queue, but takes no slot.
+    Like a queued job, the trial run has a working directory, a shim process and an outcome, but it does not occupy a
+    job slot.
 
-    One at a time on each node. It is stopped, as the cluster would stop it, when nobody reads on.
+    Each node runs one trial at a time. If the client disconnects, the trial is stopped in the same way as a regular
+    job.
     """
     services = call.services
     if is_other_node(call, body.node_id):
         return await post_to_node(call, body.node_id, "/workload/try", body)
     files = services.files
     if files.trials is None:
-        raise Problem(Code.NOT_FOUND, "this node runs nothing")
+        raise Problem(Code.NOT_FOUND, "cannot run the template: this node runs no jobs")
     _refuse_a_second(services)
     node, template = services.replica.status().node_id, _template(body)
     await record_act(call, "workload.try", node)
-    # Another one may have begun meanwhile.
+    # Check again, because another trial may have started during the await.
     _refuse_a_second(services)
     services.trial = trial = TemplateTrial(node, files.trials, template, body, files.program_env_file)
     trial.start()
@@ -50,14 +54,14 @@ async def try_template(call: CurrentCall, body: Body[Try]) -> ForwardedResponse:
 
 def _refuse_a_second(services: Services) -> None:
     if services.trial is not None and services.trial.is_running():
-        raise Problem("busy", "a template is being tried on this node; wait for its end")
+        raise Problem("busy", "another template trial is running on this node; wait for it to finish")
 
 
 def _template(body: Try) -> Template:
-    """Raises Problem."""
+    """Decode the job template in the request. Raises Problem if it is invalid."""
     try:
         template = decode_setting("template/tried", bytes(body.template).decode())
     except (ValueError, *UNDECODABLE) as error:
-        raise Problem(Code.INVALID, f"the template: {error}") from None
-    assert isinstance(template, Template)  # the group says so
+        raise Problem(Code.INVALID, f"invalid template: {error}") from None
+    assert isinstance(template, Template)  # Settings under `template/` always decode to a Template.
     return template

@@ -1,4 +1,4 @@
-"""Who votes: any node lists the voters, the leader changes them one at a time."""
+"""Routes for Raft membership. Any node can list the voters; the leader adds or removes one voter at a time."""
 
 from __future__ import annotations
 
@@ -38,44 +38,54 @@ log = logging.getLogger("ringrift.voters")
 
 router = APIRouter(tags=["voters"], route_class=ApiRoute)
 
-#: one call waits this long for a voter to catch up; the same request may be sent again
+#: Time that one request waits for a new voter to catch up. The request can be retried after a timeout.
 CATCH_UP_S = 20.0
 
 
 class WhomToAsk(Struct, frozen=True, forbid_unknown_fields=True):
-    #: ask nobody else
+    #: Report only this node's view, without querying other nodes.
     local: bool = False
 
 
 @router.get("/raft/voters", dependencies=[READ])
 async def voters(call: CurrentCall, query: Query[WhomToAsk]) -> VoterList:
-    """Who votes.
+    """List the voters.
 
-    As the leader sees it, whichever node is asked; without a leader, as the voters that answer say it.
+    Every node returns the leader's view. If there is no leader, the list is assembled from the reports of the reachable
+    voters.
     """
     services, replica = call.services, call.services.replica
     status = replica.status()
     if status.role == "leader" or query.local:
-        return _listed(call, {s.node: s for s in await replica.voter_states()})
+        return _listed(call, {voter_state.node: voter_state for voter_state in await replica.voter_states()})
     leader = services.leader_address()
-    if leader is not None and (found := await ask_voter(call, leader, "/raft/voters?local=true", VoterList, ASK_S)):
-        return found
-    known = await _voters_themselves(call)
-    # This node may be the one that is cut off.
-    leading = next((name for name, seen in known.items() if seen.role == "leader"), "")
-    address = services.voter_address(leading)
-    if address is not None and (found := await ask_voter(call, address, "/raft/voters?local=true", VoterList, ASK_S)):
-        return found
-    listed = _listed(call, {voter: _without_leader(voter, known, status.commit) for voter in status.voters})
-    return structs.replace(listed, leader_id=None, note=f"no leader: {why_no_leader(status.voters, heard_by(known))}")
+    if leader is not None and (
+        leader_view := await ask_voter(call, leader, "/raft/voters?local=true", VoterList, ASK_S)
+    ):
+        return leader_view
+    voter_statuses = await _voters_themselves(call)
+    # This node may be partitioned from a leader that other voters can still reach.
+    leader_id = next((name for name, voter_status in voter_statuses.items() if voter_status.role == "leader"), "")
+    address = services.voter_address(leader_id)
+    if address is not None and (
+        leader_view := await ask_voter(call, address, "/raft/voters?local=true", VoterList, ASK_S)
+    ):
+        return leader_view
+    voter_list = _listed(
+        call, {voter: _without_leader(voter, voter_statuses, status.commit) for voter in status.voters}
+    )
+    return structs.replace(
+        voter_list, leader_id=None, note=f"no leader: {why_no_leader(status.voters, heard_by(voter_statuses))}"
+    )
 
 
 @router.post("/admin/voters/add", dependencies=[ADMIN], responses=refuses("change_refused", "unreachable"))
 async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
-    """Make a follower a voter.
+    """Promote a follower to a voter.
 
-    The follower begins a log, catches up over its raft port, and counts once it has. Of a voter that moved, the
-    addresses are written down. Sent again under the same request id it takes effect once.
+    The follower creates a Raft log and catches up over its Raft port. It counts toward the quorum once it has caught
+    up. For an existing voter that has moved, this request updates its addresses. Retries with the same request ID take
+    effect only once.
     """
     replica = _leading(call)
     peer = (await replica.read(lambda state: state.peers.get(body.node_id))).value
@@ -91,9 +101,10 @@ async def add(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
 
 @router.post("/admin/voters/remove", dependencies=[ADMIN], responses=refuses("change_refused"))
 async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
-    """Let a voter vote no longer.
+    """Demote a voter to a follower.
 
-    A leader hands over before it is removed. The node goes on as a follower; its log is set aside.
+    If the voter is the leader, it transfers leadership first. The node keeps running as a follower, and its Raft log is
+    moved aside.
     """
     replica = _leading(call)
     await record_act(call, "voters.remove", body.node_id)
@@ -102,18 +113,19 @@ async def remove(call: CurrentCall, body: Body[VoterChange]) -> VotersChanged:
 
 @router.post("/raft/learn", dependencies=[NODE], responses=refuses("change_refused"))
 async def learn(call: CurrentCall, body: Body[LearnFor]) -> Learner:
-    """Begin a log here that may become a voter's.
+    """Create a Raft log on this node so that it can become a voter.
 
-    Sent by the leader to the node that it adds; by itself it changes nothing in the cluster.
+    The leader sends this request to the node that it is adding. The request does not itself change the cluster's
+    membership.
     """
     services, caller = call.services, call.caller
     if caller.peer and caller.peer not in services.replica.status().voters:
-        raise Problem("forbidden", f"{caller.peer} is no voter; a log is begun for the leader alone")
-    own = services.replica.status().cluster_id
-    if own != body.cluster_id:
-        raise Problem(Code.CONFLICT, f"this node follows cluster {own or '?'}, not {body.cluster_id}")
+        raise Problem("forbidden", f"{caller.peer} is not a voter; only the leader can ask a node to create a Raft log")
+    own_cluster_id = services.replica.status().cluster_id
+    if own_cluster_id != body.cluster_id:
+        raise Problem(Code.CONFLICT, f"this node belongs to cluster {own_cluster_id or '?'}, not {body.cluster_id}")
     if services.learn is None:
-        raise Problem("change_refused", "this node cannot begin a log")
+        raise Problem("change_refused", "this node cannot create a Raft log")
     return await services.learn()
 
 
@@ -122,112 +134,125 @@ def _request(call: Call, body: VoterChange) -> str:
 
 
 def _leading(call: Call) -> Replica:
-    """This node's replica, if it leads; the answer names who does otherwise."""
+    """Return this node's replica if it is the leader. Otherwise raise NoLeader, which refers clients to the leader."""
     replica = call.services.replica
     if replica.status().role != "leader":
-        raise NoLeader("the voters are changed at the leader")
+        raise NoLeader("only the leader can add or remove voters")
     return replica
 
 
-def _changed(present: Configuration) -> VotersChanged:
-    names = sorted(present.names)
-    return VotersChanged(names, present.index, voter_count_warning(len(names)))
+def _changed(configuration: Configuration) -> VotersChanged:
+    names = sorted(configuration.names)
+    return VotersChanged(names, configuration.index, voter_count_warning(len(names)))
 
 
 ASK_S = 10.0
 ASK_AGAIN_S = 0.3
-#: a voter that does not say of itself where it stands within this time is silent
+#: Timeout for a voter's status response, after which the voter is considered unreachable.
 LOOK_S = 3.0
 
 T = TypeVar("T")
 
 
 async def ask_voter(call: Call, url: str, path: str, kind: type[T], within_s: float) -> T | None:
-    """Another voter's answer to this caller's question; None when there is none."""
+    """Send a GET request to another voter with the caller's token. Return the decoded response, or None on failure."""
     if call.services.links.http is None:
         return None
-    given = call.header(b"authorization")
-    headers = {"authorization": given} if given else {}
+    authorization = call.header(b"authorization")
+    headers = {"authorization": authorization} if authorization else {}
     try:
-        answer = await call.services.links.http.get(url + path, headers=headers, timeout=within_s)
-        return msgspec.json.decode(answer.content, type=kind) if answer.status_code == 200 else None
+        response = await call.services.links.http.get(url + path, headers=headers, timeout=within_s)
+        return msgspec.json.decode(response.content, type=kind) if response.status_code == 200 else None
     except (httpx.HTTPError, *UNDECODABLE) as error:
         log.info("event=voter_not_asked url=%s reason=%s", url, error)
         return None
 
 
 async def _voters_themselves(call: Call) -> dict[str, ReplicaStatus]:
-    """What each voter that answers says of itself."""
+    """Return the replica status of each reachable, running voter."""
     services = call.services
-    own = services.replica.status()
-    urls = {voter: url for voter in own.voters if voter != own.node_id and (url := services.voter_address(voter))}
-    asked = (ask_voter(call, url, "/raft/state", ReplicaStatus, LOOK_S) for url in urls.values())
-    answers = dict(zip(urls, await asyncio.gather(*asked), strict=True))
-    known = {voter: said for voter, said in answers.items() if said is not None and said.halted is None}
-    return {own.node_id: own, **known} if own.node_id in own.voters and own.halted is None else known
+    own_status = services.replica.status()
+    urls = {
+        voter: url
+        for voter in own_status.voters
+        if voter != own_status.node_id and (url := services.voter_address(voter))
+    }
+    requests = (ask_voter(call, url, "/raft/state", ReplicaStatus, LOOK_S) for url in urls.values())
+    responses = dict(zip(urls, await asyncio.gather(*requests), strict=True))
+    statuses = {voter: status for voter, status in responses.items() if status is not None and status.halted is None}
+    return (
+        {own_status.node_id: own_status, **statuses}
+        if own_status.node_id in own_status.voters and own_status.halted is None
+        else statuses
+    )
 
 
 def heard_by(known: Mapping[str, ReplicaStatus]) -> set[str]:
-    """The voters that answer, and those they hear."""
-    return {*known, *(voter for said in known.values() for voter in said.voters_heard)}
+    """Return the voters that responded, plus the voters that they are in contact with."""
+    return {*known, *(voter for status in known.values() for voter in status.voters_heard)}
 
 
-def _without_leader(voter: str, known: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
-    said = known.get(voter)
-    if said is None:
-        heard = [name for name, other in known.items() if voter in other.voters_heard]
-        detail = f"{', '.join(heard)} hears it" if heard else "no voter that answers hears it"
-        # Nobody knows how far it is, so it is shown without a lag.
-        return VoterState(voter, "heard" if heard else "silent", 0, commit, 0, detail)
-    others = [other for other in said.voters_heard if other != voter]
-    age_ms = said.contact_age_ms
-    last = "no leader heard since it started" if age_ms >= NEVER_MS else f"last heard a leader {age_ms // 1000} s ago"
-    return VoterState(voter, "answers", said.commit, said.applied, 0, f"hears {', '.join(others) or 'nobody'}; {last}")
+def _without_leader(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
+    status = statuses.get(voter)
+    if status is None:
+        contacts = [name for name, other in statuses.items() if voter in other.voters_heard]
+        detail = f"in contact with {', '.join(contacts)}" if contacts else "not in contact with any responding voter"
+        # The voter's log position is unknown, so report no lag.
+        return VoterState(voter, "heard" if contacts else "silent", 0, commit, 0, detail)
+    reachable = [other for other in status.voters_heard if other != voter]
+    age_ms = status.contact_age_ms
+    leader_contact = (
+        "no leader contact since startup" if age_ms >= NEVER_MS else f"last leader contact {age_ms // 1000} s ago"
+    )
+    detail = f"in contact with {', '.join(reachable) or 'no other voter'}; {leader_contact}"
+    return VoterState(voter, "answers", status.commit, status.applied, 0, detail)
 
 
 def _listed(call: Call, states: dict[str, VoterState]) -> VoterList:
     state, status = call.services.replica.live_state(), call.services.replica.status()
     configured = state.voters if state is not None else None
-    rows = {v.node: v for v in configured.voters} if configured is not None else {}
+    voter_infos = {voter.node: voter for voter in configured.voters} if configured is not None else {}
     unknown = VoterState("", "unknown", 0, 0, 0)
-    found, urls = [], urls_in_log(state)
-    for node in sorted({*status.voters, *rows, *states}):
-        row = rows.get(node, VoterInfo(node, "", call.services.voters.get(node, "")))
-        seen = states.get(node, unknown)
+    voter_rows, urls = [], urls_in_log(state)
+    for node in sorted({*status.voters, *voter_infos, *states}):
+        info = voter_infos.get(node, VoterInfo(node, "", call.services.voters.get(node, "")))
+        voter_state = states.get(node, unknown)
         role = "leader" if node == status.leader_id else "voter" if node in status.voters else "-"
-        lag = max(status.commit - seen.applied, 0) if seen is not unknown else 0
-        address = urls.get(node, row.url)
-        found.append(
-            answer_from(VoterRow, seen, row, node_id=node, raft_address=row.raft, address=address, role=role, lag=lag)
+        lag = max(status.commit - voter_state.applied, 0) if voter_state is not unknown else 0
+        address = urls.get(node, info.url)
+        voter_rows.append(
+            answer_from(
+                VoterRow, voter_state, info, node_id=node, raft_address=info.raft, address=address, role=role, lag=lag
+            )
         )
-    return VoterList(found, configured.index if configured is not None else 0, status.leader_id)
+    return VoterList(voter_rows, configured.index if configured is not None else 0, status.leader_id)
 
 
 async def prepare_learner(call: Call, node: str, address: str) -> Learner:
-    """Ask a node to have a log ready, with this voter's own token: the operator's is nothing for a node to see."""
+    """Ask a node to create a Raft log. Use this voter's token, so that the node never sees the operator's token."""
     services = call.services
     headers = {"content-type": "application/json"}
     body = msgspec.json.encode(LearnFor(services.replica.status().cluster_id))
     if services.links.http is None:
-        raise Problem("unreachable", "this node asks no others")
-    url, until = f"{address}/raft/learn", services.monotonic_s() + ASK_S
+        raise Problem("unreachable", "this node has no HTTP client for contacting other nodes")
+    url, deadline_s = f"{address}/raft/learn", services.monotonic_s() + ASK_S
     while True:
         try:
-            answer = await services.links.http.post(url, content=body, headers=headers, timeout=ASK_S)
+            response = await services.links.http.post(url, content=body, headers=headers, timeout=ASK_S)
         except httpx.HTTPError as error:
             raise Problem(
-                "change_refused", f"{node} does not answer at {address} ({str(error) or type(error).__name__})"
+                "change_refused", f"{node} does not respond at {address} ({str(error) or type(error).__name__})"
             ) from None
-        if answer.status_code != httpx.codes.UNAUTHORIZED or services.monotonic_s() > until:
+        if response.status_code != httpx.codes.UNAUTHORIZED or services.monotonic_s() > deadline_s:
             break
-        # A leader that has just started draws its own token first, and the node has to hear of it.
+        # A newly started leader must first create its own token, and that token must replicate to the node.
         await asyncio.sleep(ASK_AGAIN_S)
-    if answer.status_code != 200:
-        problem = read_problem(answer.content)
+    if response.status_code != 200:
+        problem = read_problem(response.content)
         raise Problem("change_refused", f"{node} cannot become a voter: {problem.detail}")
     try:
-        learner = msgspec.json.decode(answer.content, type=Learner)
+        learner = msgspec.json.decode(response.content, type=Learner)
         split_address(learner.raft)
         return learner
     except (*UNDECODABLE, ValueError) as error:
-        raise Problem("change_refused", f"{node} at {address} gave an answer that is not understood: {error}") from None
+        raise Problem("change_refused", f"{node} at {address} returned an invalid response: {error}") from None

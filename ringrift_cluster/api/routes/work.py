@@ -1,4 +1,4 @@
-"""The queue of work items: add, claim, cancel, retry and list them."""
+"""Routes that add, claim, cancel, retry and list work items."""
 
 from __future__ import annotations
 
@@ -60,43 +60,53 @@ router = APIRouter(tags=["work"], route_class=ApiRoute)
 async def add(
     call: CurrentCall, body: Body[Annotated[NewWork | list[NewWork] | NewItems, DecodedBy(decode_items)]]
 ) -> Added | AddedItems:
-    """Queue one item or many.
+    """Queue one or more work items.
 
-    The body is one item, a list of up to 1000, or an object with `items`.
+    The body is a single item, a list of up to 1000 items, or an object with an `items` list.
 
-    One item is answered with its result, or a problem when it is refused; many are answered with one result each. An
-    item gives every parameter that its template asks for and has no default for. Without a template it gets that of its
-    config for such work, unless workers claim it. A made-up id follows the header `Request-Id` when there is one, so a
-    repeated request adds nothing.
+    For a single item, the response is its result, or a problem document if the item is rejected. For a list, the
+    response has one result per item.
+
+    An item must provide every template parameter that has no default. An item without a template uses its config's
+    template for that work type, unless external workers claim it. Generated item IDs are derived from the `Request-Id`
+    header if it is present, so a retried request adds no duplicates.
     """
     services = call.services
     items = [body] if isinstance(body, NewWork) else body
-    assert isinstance(items, list)  # decode_items unwraps the object
+    assert isinstance(items, list)  # `decode_items` unwraps the object form into a list.
     if not 0 < len(items) <= services.limits.items:
-        raise Problem(Code.INVALID, f"{len(items)} items were sent; a call takes 1 to {services.limits.items}")
+        raise Problem(Code.INVALID, f"a request must contain 1 to {services.limits.items} items, got {len(items)}")
     at_ms = services.wall_ms()
-    request = call.header(REQUEST_ID)
+    request_id = call.header(REQUEST_ID)
     state = services.replica.live_state()
     commands = [
-        completed(state, to_command(item, item.work_id or f"{item.work_type}-{_made_up(call, request, n)}", at_ms))
+        completed(state, to_command(item, item.work_id or f"{item.work_type}-{_made_up(call, request_id, n)}", at_ms))
         for n, item in enumerate(items)
     ]
-    order, wrong = in_order(commands, await misfits(call, commands))
+    order, errors = in_order(commands, await misfits(call, commands))
     proposed = await propose(call, [commands[n] for n in order])
     notes = Notes(state, commands)
-    answers = dict(zip(order, proposed, strict=True)) | {n: Rejected(Code.INVALID, why) for n, why in wrong.items()}
-    results = [answers[n] for n in range(len(commands))]
+    results_by_position = dict(zip(order, proposed, strict=True)) | {
+        n: Rejected(Code.INVALID, reason) for n, reason in errors.items()
+    }
+    results = [results_by_position[n] for n in range(len(commands))]
     if isinstance(body, NewWork):
         (first,) = results
         if isinstance(first, Rejected):
             raise rejection_problem(first)
         return added(commands[0], first.value, notes.on(commands[0]))
-    made = [
+    item_results = [
         rejected(command, result) if isinstance(result, Rejected) else added(command, result.value, notes.on(command))
         for command, result in zip(commands, results, strict=True)
     ]
-    refused = sum(1 for m in made if m.code)
-    return AddedItems("added" if not refused else "partial", len(made) - refused, refused, made, call.index or 0)
+    rejected_count = sum(1 for item_result in item_results if item_result.code)
+    return AddedItems(
+        "added" if not rejected_count else "partial",
+        len(item_results) - rejected_count,
+        rejected_count,
+        item_results,
+        call.index or 0,
+    )
 
 
 @router.post("/selfplay/start", dependencies=[SUBMIT])
@@ -104,9 +114,10 @@ async def add(
 async def start_selfplay(
     call: CurrentCall, body: Body[Annotated[NewWork, DecodedBy(decode_selfplay)]]
 ) -> Added | AddedItems:
-    """Queue selfplay.
+    """Queue a self-play work item.
 
-    For programs of the former orchestrator: `POST /work/add` with the parameters beside the fields of the item.
+    This route supports clients of the legacy orchestrator. It is equivalent to `POST /work/add`, except that the job
+    parameters are top-level fields of the body.
     """
     return await add(call, body)
 
@@ -134,9 +145,9 @@ def rejected(command: AddWork, result: Rejected) -> Added:
 
 @router.post("/work/claim", dependencies=[NODE], responses=refuses(Code.INELIGIBLE, Code.PAUSED))
 async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
-    """Take the best pending items.
+    """Claim the highest-priority pending work items.
 
-    For workers that run items themselves; they renew what they hold with `POST /work/renew`.
+    This route is for external workers, which run the items themselves and renew their leases with `POST /work/renew`.
     """
     claim_id = id_of(call, body.claim_id, "claim")
     command = ClaimWork(
@@ -146,48 +157,49 @@ async def claim(call: CurrentCall, body: Body[Claim]) -> Claimed:
         configs=body.configs,
         limit=body.max_items,
     )
-    done = await commit(call, command)
-    items = [msgspec.convert({**one, "work_id": one["work"]}, Grant) for one in done.result]
+    outcome = await commit(call, command)
+    items = [msgspec.convert({**grant, "work_id": grant["work"]}, Grant) for grant in outcome.result]
     first = items[0] if items else None
-    return Claimed("claimed" if items else "no_work_available", claim_id, first, items, done.index)
+    return Claimed("claimed" if items else "no_work_available", claim_id, first, items, outcome.index)
 
 
 @router.post("/work/cancel", dependencies=[SUBMIT])
 async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome:
-    """End an item.
+    """Cancel a work item.
 
-    A running attempt is told to stop, and nothing it still reports counts.
+    If the item has a running job, that job is asked to stop, and any results that it reports later are ignored.
     """
     return await commit(call, CancelWork(work=body.work_id, reason=body.reason))
 
 
 @router.post("/work/retry", dependencies=[SUBMIT])
 async def retry(call: CurrentCall, body: Body[Retry]) -> Outcome:
-    """Give an ended item its attempts back.
+    """Requeue a work item and reset its attempt count.
 
-    For failed, cancelled and expired items.
+    The item must be failed, cancelled or expired.
     """
     return await commit_once(call, RetryWork(work=body.work_id, reason=body.reason), body.request_id)
 
 
 @router.get("/work/pending", dependencies=[READ])
 def pending(state: CurrentState, query: Query[PendingPage]) -> PendingItems:
-    """What waits, best first."""
+    """List pending work items, highest priority first."""
     total = state.index.work_by_status[WorkStatus.PENDING]
     return PendingItems(queries.pending(state, query.work_type, query.limit), total)
 
 
 def live_work(state: State) -> Iterator[Work]:
-    """Items whose job is not over."""
-    rows = (state.work[state.jobs[job].work] for held in state.index.live_jobs.values() for job in held)
-    return (row for row in rows if row.status in LIVE_WORK)
+    """Return the work items that have an active job."""
+    items = (state.work[state.jobs[job].work] for job_ids in state.index.live_jobs.values() for job in job_ids)
+    return (item for item in items if item.status in LIVE_WORK)
 
 
 @router.get("/work/status", dependencies=[READ])
 async def queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
-    """The queue at a glance.
+    """Get a summary of the work queue.
 
-    Counters are kept, not computed; ten pending and up to a hundred live items are shown.
+    The counts come from incrementally updated counters. The response also lists up to 10 pending and 100 active work
+    items.
     """
     replica = call.services.replica.status()
 
@@ -209,36 +221,38 @@ async def queue_status(call: CurrentCall, query: Query[View]) -> QueueStatus:
 
 @router.get("/work", dependencies=[READ])
 def listing(state: CurrentState, query: Query[WorkFilter]) -> WorkItems:
-    """Items, newest first."""
-    asked = split_commas(query.status)
-    for status in asked:
+    """List work items, newest first."""
+    requested_statuses = split_commas(query.status)
+    for status in requested_statuses:
         check_status(status, WorkStatus)
-    statuses = frozenset(asked) or frozenset(WorkStatus)
+    statuses = frozenset(requested_statuses) or frozenset(WorkStatus)
 
-    def keep(row: Work) -> bool:
-        spec = row.spec
-        return row.status in statuses and query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
+    def keep(item: Work) -> bool:
+        spec = item.spec
+        return item.status in statuses and query.work_type in ("", spec.work_type) and query.config in ("", spec.config)
 
-    rows = state.work
+    items = state.work
     if statuses <= LIVE_WORK and not query.after:
-        rows = {row.work: row for row in sorted(live_work(state), key=lambda row: row.seq)}
-    return WorkItems(*page_of(rows, query, keep))
+        items = {item.work: item for item in sorted(live_work(state), key=lambda item: item.seq)}
+    return WorkItems(*page_of(items, query, keep))
 
 
-#: attempts of an item that are shown with it
+#: Maximum number of jobs included in the response for one work item.
 SHOWN_JOBS = 20
 
 
 @router.get("/work/{work_id:any}", dependencies=[READ])
 def show(state: CurrentState, work_id: str, query: Query[View]) -> WorkView:
-    """One item, and why it is where it is."""
-    row = state.work.get(work_id)
-    if row is None:
-        raise Problem(Code.NOT_FOUND, f"no work item {work_id!r} is known; it may be past its retention")
-    numbers = range(row.grants, max(row.grants - SHOWN_JOBS, 0), -1)
+    """Get a work item and an explanation of its status."""
+    item = state.work.get(work_id)
+    if item is None:
+        raise Problem(Code.NOT_FOUND, f"no work item {work_id!r} is known; its retention period may have expired")
+    numbers = range(item.grants, max(item.grants - SHOWN_JOBS, 0), -1)
     jobs = [job for n in numbers if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
-    last = jobs[0] if jobs else None
-    derivation = lineage.describe(state, row, last) if last is not None else None
-    named = [i.digest for i in row.spec.inputs] + ([row.reproduces.model] if row.reproduces else [])
-    names = short_names(state, named, derivation)
-    return WorkView(row, Reasons(state).of_item(row), state.jobs.get(row.job), jobs, derivation, names)
+    latest_job = jobs[0] if jobs else None
+    derivation = lineage.describe(state, item, latest_job) if latest_job is not None else None
+    digests = [work_input.digest for work_input in item.spec.inputs] + (
+        [item.reproduces.model] if item.reproduces else []
+    )
+    names = short_names(state, digests, derivation)
+    return WorkView(item, Reasons(state).of_item(item), state.jobs.get(item.job), jobs, derivation, names)
