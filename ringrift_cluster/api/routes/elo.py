@@ -64,17 +64,17 @@ async def history(call: CurrentCall, query: Query[GenerationsQuery]) -> EloHisto
     return EloHistory(generations)
 
 
-def _thinned(rows: list[Ranking], most: int) -> list[Ranking]:
+def _thinned(rows: list[Ranking], max_rows: int) -> list[Ranking]:
     """Downsample `rows` to at most `max_rows` entries, where 0 means no limit.
 
     Half of the result is the newest entries. The rest is evenly spaced over the earlier entries, starting with the
     first.
     """
-    if not most or len(rows) <= most:
+    if not max_rows or len(rows) <= max_rows:
         return rows
-    newest = max(most // 2, 1)
+    newest = max(max_rows // 2, 1)
     earlier = rows[:-newest]
-    return earlier[:: -(-len(earlier) // max(most - newest, 1))][: most - newest] + rows[-newest:]
+    return earlier[:: -(-len(earlier) // max(max_rows - newest, 1))][: max_rows - newest] + rows[-newest:]
 
 
 @router.post("/elo/match", dependencies=[SUBMIT])

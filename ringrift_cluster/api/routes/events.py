@@ -235,17 +235,17 @@ async def event_stream(
     deadline = now + length_s
     while True:
         event_page = read.value
-        chosen = list(islice(filter(choice, event_page.events), left))
-        left -= len(chosen)
+        selected_events = list(islice(filter(choice, event_page.events), left))
+        left -= len(selected_events)
         if event_page.lost is not None:
-            chosen.insert(0, event_page.lost)
-        if chosen:
+            selected_events.insert(0, event_page.lost)
+        if selected_events:
             last_sent_s = now
-            yield b"".join(map(encode, chosen))
+            yield b"".join(map(encode, selected_events))
         if left <= 0 or services.process.closing():
             return
         if len(event_page.events) < PAGE:
-            if now >= deadline or (chosen and not follow):
+            if now >= deadline or (selected_events and not follow):
                 return
             if now - last_sent_s >= KEEPALIVE_S:
                 last_sent_s = now

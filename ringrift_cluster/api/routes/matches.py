@@ -44,10 +44,10 @@ def listing(state: CurrentState, query: Query[MatchFilter]) -> MatchList:
     return MatchList(*page_of(state.matches, query, wanted))
 
 
-def _is(asked: str, participant: str) -> bool:
+def _is(player_filter: str, participant: str) -> bool:
     """Return whether a filter matches a player by full name or by model digest prefix, with an optional `@engine`."""
-    digest_prefix, separator, engine = asked.partition("@")
-    return participant == asked or (
+    digest_prefix, separator, engine = player_filter.partition("@")
+    return participant == player_filter or (
         model_of(participant).startswith(digest_prefix) and participant.endswith(separator + engine)
     )
 

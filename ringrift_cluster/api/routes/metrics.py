@@ -137,10 +137,10 @@ def of_cluster(overview: Overview, alarms: Collection[Alarm]) -> Iterator[Metric
     yield gauge("cluster_paused", "1 if scheduling is paused", float(overview.cluster.paused))
 
 
-def of_learning(trainings: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
+def of_learning(training_metrics: Mapping[str, Mapping[str, str]], alarms: Collection[Alarm]) -> Iterator[Metric]:
     """Yield the losses of each config's latest training job, and the number of configs that are not improving."""
     losses = GaugeMetricFamily("ringrift_training_loss", "Losses of the latest training job", labels=["config", "loss"])
-    for config, metrics in trainings.items():
+    for config, metrics in training_metrics.items():
         for name, text in metrics.items():
             if name.endswith("_loss"):
                 with suppress(ValueError):

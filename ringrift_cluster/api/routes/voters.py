@@ -187,9 +187,9 @@ async def _voters_themselves(call: Call) -> dict[str, ReplicaStatus]:
     )
 
 
-def heard_by(known: Mapping[str, ReplicaStatus]) -> set[str]:
+def heard_by(statuses: Mapping[str, ReplicaStatus]) -> set[str]:
     """Return the voters that responded, plus the voters that they are in contact with."""
-    return {*known, *(voter for status in known.values() for voter in status.voters_heard)}
+    return {*statuses, *(voter for status in statuses.values() for voter in status.voters_heard)}
 
 
 def _without_leader(voter: str, statuses: Mapping[str, ReplicaStatus], commit: int) -> VoterState:
