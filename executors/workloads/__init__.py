@@ -1,9 +1,10 @@
-"""The built-in workloads: games, search, selfplay, training and evaluation as ordinary programs."""
+"""Built-in workloads: games, search, self-play, training and evaluation, run as standalone programs."""
 
 import os
 import sys
 
-# Python sets this while `python -m` looks for one of these programs. Others, which only import `contract`, keep theirs.
+# Python sets argv[0] to "-m" while `python -m` locates a workload module. Programs that only import `contract` keep
+# their own thread setting.
 if sys.argv[:1] == ["-m"]:
-    # Read when numpy is first imported. The forward pass deals its positions out to threads of its own.
+    # OpenBLAS reads this variable when numpy is first imported. Inference uses its own thread pool instead.
     os.environ["OPENBLAS_NUM_THREADS"] = "1"

@@ -1,8 +1,8 @@
-"""Choose the next candidates of a search by CMA-ES: ``python -m executors.workloads.cma_es``.
+"""Choose the next candidates of a CMA-ES parameter search: ``python -m executors.workloads.cma_es``.
 
-The question is in the parameters of the work item, the answer in its metrics. The optimizer works on the unit cube: a
-parameter's range, or that of its logarithm, is 0 to 1. It handles numbers, integers and choices together (CatCMA with
-Margin of the library ``cmaes``).
+The request is read from the work item's parameters, and the candidates are returned in the job's metrics. The optimizer
+works on the unit cube: each parameter's range (or the range of its logarithm) is mapped to [0, 1]. Continuous, integer
+and categorical parameters are optimized together, using CatCMA with Margin from the ``cmaes`` library.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from statemachine.experiments.searches import FAILED
 from statemachine.schema.artifacts import HEURISTIC
 from statemachine.types import Dimension
 
-#: an integer with more values is searched like any number, and rounded
+#: An integer parameter with more values than this is optimized as a continuous parameter and then rounded.
 MAX_STEPS = 1_000
 MAX_SPEC_BYTES = 4 << 20
 
 
 def place(one: Dimension, value: float) -> float:
-    """Where a value lies between its bounds, from 0 to 1."""
+    """Map a parameter value to its relative position between the parameter's bounds, from 0 to 1."""
     low, high = float(one.low), float(one.high)
     return math.log(value / low) / math.log(high / low) if one.log else (value - low) / (high - low)
 
 
 def text_at(one: Dimension, at: float) -> str:
-    """The value at a place, as the parameter of a program."""
+    """Convert a relative position from 0 to 1 into a parameter value, formatted as a program argument."""
     low, high = float(one.low), float(one.high)
     value = low * (high / low) ** at if one.log else low + (high - low) * at
     value = min(max(value, low), high)
@@ -56,42 +56,55 @@ def text_at(one: Dimension, at: float) -> str:
 
 
 class Cube:
-    """The space of a search as the optimizer sees it."""
+    """The search space, normalized to the unit cube for the optimizer."""
 
     def __init__(self, search: StartSearch) -> None:
         self.search = search
-        chosen = [one for one in search.space if one.choices]
-        whole = [one for one in search.space if one.integer and Decimal(one.high) - Decimal(one.low) < MAX_STEPS]
-        self.chosen, self.whole = chosen, whole
-        self.metrics = [one for one in search.space if one not in chosen and one not in whole]
+        categorical = [dimension for dimension in search.space if dimension.choices]
+        integers = [
+            dimension
+            for dimension in search.space
+            if dimension.integer and Decimal(dimension.high) - Decimal(dimension.low) < MAX_STEPS
+        ]
+        self.chosen, self.whole = categorical, integers
+        self.metrics = [
+            dimension for dimension in search.space if dimension not in categorical and dimension not in integers
+        ]
 
     def optimizer(self) -> Any:
-        """A new optimizer at the start of the search."""
+        """Create an optimizer in the initial state of the search."""
         search = self.search
-        measured = [*self.metrics, *self.whole]
-        mean = np.array([place(one, float(one.start)) if one.start else 0.5 for one in measured])
-        steps = [
-            [place(one, value) for value in range(int(Decimal(one.low)), int(Decimal(one.high)) + 1)]
-            for one in self.whole
+        numeric = [*self.metrics, *self.whole]
+        mean = np.array([place(dimension, float(dimension.start)) if dimension.start else 0.5 for dimension in numeric])
+        integer_positions = [
+            [place(dimension, value) for value in range(int(Decimal(dimension.low)), int(Decimal(dimension.high)) + 1)]
+            for dimension in self.whole
         ]
         return CatCMAwM(
             x_space=[[0.0, 1.0]] * len(self.metrics) or None,
-            z_space=steps or None,
-            c_space=[len(one.choices) for one in self.chosen] or None,
+            z_space=integer_positions or None,
+            c_space=[len(dimension.choices) for dimension in self.chosen] or None,
             population_size=search.population or None,
-            mean=mean if measured else None,
+            mean=mean if numeric else None,
             sigma=search.sigma_milli / 1000,
-            cov=np.eye(len(measured)) if measured else None,
+            cov=np.eye(len(numeric)) if numeric else None,
         )
 
     def candidate(self, solution: Any) -> tuple[str, ...]:
-        """The parameters of a solution, in the order of the space."""
-        found = {one.name: text_at(one, at) for one, at in zip(self.metrics, _listed(solution.x), strict=True)}
-        found |= {one.name: text_at(one, at) for one, at in zip(self.whole, _listed(solution.z), strict=True)}
-        found |= {
-            one.name: one.choices[at.index(True)] for one, at in zip(self.chosen, _listed(solution.c), strict=True)
+        """Return the parameter values of a solution, in the order of the search space's dimensions."""
+        values = {
+            dimension.name: text_at(dimension, position)
+            for dimension, position in zip(self.metrics, _listed(solution.x), strict=True)
         }
-        return tuple(found[one.name] for one in self.search.space)
+        values |= {
+            dimension.name: text_at(dimension, position)
+            for dimension, position in zip(self.whole, _listed(solution.z), strict=True)
+        }
+        values |= {
+            dimension.name: dimension.choices[position.index(True)]
+            for dimension, position in zip(self.chosen, _listed(solution.c), strict=True)
+        }
+        return tuple(values[dimension.name] for dimension in self.search.space)
 
 
 def _listed(values: Any) -> list[Any]:
@@ -99,70 +112,76 @@ def _listed(values: Any) -> list[Any]:
 
 
 def answer(question: Question) -> Candidates:
-    """The candidates after the values of the last generation."""
+    """Update the optimizer with the previous generation's results and return the next candidates."""
     search = question.search
     cube = Cube(search)
     optimizer = cube.optimizer()
-    over = False
+    converged = False
     if question.optimizer:
         solutions = _restore(optimizer, question.optimizer)
-        told = list(zip(solutions, _costs(question.values, search.maximize), strict=True))
-        _tell(optimizer, [(one, cost) for one, cost in told if cost is not None][: optimizer.population_size])
-        over = bool(cube.metrics or cube.whole) and bool(optimizer.should_stop())
+        results = list(zip(solutions, _costs(question.values, search.maximize), strict=True))
+        _tell(
+            optimizer, [(solution, cost) for solution, cost in results if cost is not None][: optimizer.population_size]
+        )
+        converged = bool(cube.metrics or cube.whole) and bool(optimizer.should_stop())
     optimizer.reseed_rng((search.seed + question.generation) % 2**32)
-    asked = [optimizer.ask() for _ in range(optimizer.population_size + search.spare)]
-    return Candidates(tuple(map(cube.candidate, asked)), _saved(cube.optimizer(), optimizer, asked), over)
+    next_solutions = [optimizer.ask() for _ in range(optimizer.population_size + search.spare)]
+    return Candidates(
+        tuple(map(cube.candidate, next_solutions)), _saved(cube.optimizer(), optimizer, next_solutions), converged
+    )
 
 
-def _tell(optimizer: Any, told: list[tuple[Any, float]]) -> None:
-    costs = sorted(cost for _, cost in told)
+def _tell(optimizer: Any, results: list[tuple[Any, float]]) -> None:
+    costs = sorted(cost for _, cost in results)
     if costs[len(costs) // 4] == costs[3 * len(costs) // 4] and getattr(optimizer, "_iqhist_values", None) == []:
-        # The library takes the median of the spreads so far, and does not expect that there is none.
+        # cmaes takes the median of the interquartile ranges recorded so far, and does not handle an empty history.
         optimizer._iqhist_values = [0.0]
-    optimizer.tell(told)
+    optimizer.tell(results)
 
 
 def _costs(values: Sequence[str], maximize: bool) -> list[float | None]:
-    """Values to minimise: a failed candidate is worse than all others, an unknown one is None."""
+    """Convert results to costs to minimize. A failed candidate gets the worst cost, and a missing result gets None."""
     sign = -1.0 if maximize else 1.0
-    known = [sign * float(text) for text in values if text not in ("", FAILED)] or [0.0]
-    worse = 2 * max(known) - min(known)
-    return [None if not text else worse if text == FAILED else sign * float(text) for text in values]
+    valid_costs = [sign * float(text) for text in values if text not in ("", FAILED)] or [0.0]
+    failure_cost = 2 * max(valid_costs) - min(valid_costs)
+    return [None if not text else failure_cost if text == FAILED else sign * float(text) for text in values]
 
 
-def _saved(fresh: Any, optimizer: Any, asked: Sequence[Any]) -> str:
-    """All in which an optimizer differs from a new one, and what it asked; exact to the last bit."""
-    before = vars(fresh)
+def _saved(fresh: Any, optimizer: Any, solutions: Sequence[Any]) -> str:
+    """Serialize, without loss of precision, the sampled solutions and the attributes that differ from `fresh`."""
+    initial_attributes = vars(fresh)
     changed = {
         name: _packed(value)
         for name, value in vars(optimizer).items()
-        if name != "_rng" and not np.array_equal(value, before[name])
+        if name != "_rng" and not np.array_equal(value, initial_attributes[name])
     }
-    raw = [[None if part is None else _packed(part) for part in (one.c, one._v_raw)] for one in asked]
-    return json.dumps([changed, raw], separators=(",", ":"))
+    packed_solutions = [
+        [None if part is None else _packed(part) for part in (solution.c, solution._v_raw)] for solution in solutions
+    ]
+    return json.dumps([changed, packed_solutions], separators=(",", ":"))
 
 
-def _restore(fresh: Any, text: str) -> list[Any]:
-    """Make a new optimizer the saved one; returns the solutions that it asked for."""
-    changed, raw = json.loads(text)
+def _restore(optimizer: Any, text: str) -> list[Any]:
+    """Load the saved state into a new optimizer and return the solutions that were sampled before saving."""
+    changed, packed_solutions = json.loads(text)
     for name, value in changed.items():
-        found = _unpacked(value)
-        before = getattr(fresh, name)
-        if isinstance(before, np.ndarray):
-            found = found.astype(before.dtype)
-        elif isinstance(before, list):
-            found = found.tolist()
-        setattr(fresh, name, found)
+        restored = _unpacked(value)
+        initial_value = getattr(optimizer, name)
+        if isinstance(initial_value, np.ndarray):
+            restored = restored.astype(initial_value.dtype)
+        elif isinstance(initial_value, list):
+            restored = restored.tolist()
+        setattr(optimizer, name, restored)
     return [
         CatCMAwM.Solution(
             c=None if c is None else _unpacked(c).astype(bool), _v_raw=None if v is None else _unpacked(v)
         )
-        for c, v in raw
+        for c, v in packed_solutions
     ]
 
 
 def _packed(value: Any) -> Any:
-    """A number as it is, an array with its shape."""
+    """Encode a value for JSON: a scalar is unchanged, and an array becomes its shape and base64 data."""
     if np.ndim(value) == 0:
         return value.item() if isinstance(value, np.generic) else value
     array = np.asarray(value, "<f8")
@@ -177,9 +196,9 @@ def _unpacked(value: Any) -> Any:
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
-    """Answer the question of the work item, or write the best weights of a heuristic into a file."""
-    chosen = Arguments("ask", "Choose the next candidates of a search.").parse_args(arguments)
-    job = Job.open(chosen.job_dir)
+    """Compute the next candidates for the work item, or write the best heuristic weights to a file."""
+    args = Arguments("ask", "Choose the next candidates of a parameter search.").parse_args(arguments)
+    job = Job.open(args.job_dir)
     try:
         params = msgspec.json.decode(read_bounded(job.folder / "spec.json", MAX_SPEC_BYTES, "item"))["params"]
         if text := params.get(FILE):
@@ -188,9 +207,9 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
             return EXIT_OK
         question = search_messages.join(params, Question)
     except (ValueError, KeyError, TypeError) as error:
-        raise WorkloadError(f"The item asks nothing that is understood: {error}.") from error
-    found = answer(question)
-    job.finish({"counts": {"candidates": len(found.candidates)}, "metrics": search_messages.split(found)})
+        raise WorkloadError(f"The work item does not contain a valid search request: {error}.") from error
+    result = answer(question)
+    job.finish({"counts": {"candidates": len(result.candidates)}, "metrics": search_messages.split(result)})
     return EXIT_OK
 
 

@@ -1,4 +1,4 @@
-"""The two files and the signal by which a workload speaks to whoever started it."""
+"""The interface between a workload and its parent process: the progress file, the result file and the stop signal."""
 
 from __future__ import annotations
 
@@ -21,42 +21,44 @@ PROGRESS_EVERY_S = 0.5
 
 
 class WorkloadError(Exception):
-    """The work cannot be done; the text is for the person who asked for it."""
+    """A workload failure whose message is shown to the user."""
 
 
 def read_bounded(path: Path, most_bytes: int, what: str) -> bytes:
-    """A file of at most so many bytes; `what` it is stands in the error. Raises WorkloadError."""
+    """Read a file of at most `most_bytes` bytes. Raises WorkloadError, using `what` to describe the file."""
     try:
         if path.stat().st_size > most_bytes:
-            raise WorkloadError(f"The {what} {path} is larger than {most_bytes} bytes.")
+            raise WorkloadError(f"The {what} {path} exceeds the size limit of {most_bytes} bytes.")
         return path.read_bytes()
     except OSError as error:
         raise WorkloadError(f"The {what} {path} cannot be read: {error.strerror}.") from error
 
 
 class Arguments(argparse.ArgumentParser):
-    """A parser that answers a bad argument by one sentence on stderr and exit 2."""
+    """An argument parser that reports an invalid argument as one line on stderr and exits with code 2."""
 
     def __init__(self, program: str, intent: str) -> None:
         super().__init__(prog=f"python -m executors.workloads.{program}", description=intent, allow_abbrev=False)
-        self.add_argument("--job-dir", type=Path, help="default: $RINGRIFT_JOB_DIR, else the current folder")
+        self.add_argument(
+            "--job-dir", type=Path, help="job directory (default: $RINGRIFT_JOB_DIR or the current directory)"
+        )
         self.add_argument("--seed", type=whole(0), default=0)
-        self.add_argument("--threads", type=whole(1), default=1, help="torch threads")
+        self.add_argument("--threads", type=whole(1), default=1, help="number of CPU threads for the neural network")
         self.add_argument("--device", choices=("auto", "cpu", "cuda"), default="auto")
 
     def error(self, message: str) -> NoReturn:
-        print(f"{self.prog}: {message}; --help lists the arguments.", file=sys.stderr)
+        print(f"{self.prog}: {message}; run with --help to list the arguments.", file=sys.stderr)
         raise SystemExit(EXIT_USAGE)
 
 
 def whole(least: int, most: int = 2**63 - 1) -> Callable[[str], int]:
-    """An argparse type: an integer of at least ``least`` and at most ``most``."""
+    """Return an argparse type that accepts an integer from ``least`` to ``most``, inclusive."""
 
     def convert(text: str) -> int:
         try:
             value = int(text)
         except ValueError:
-            raise argparse.ArgumentTypeError(f"{text!r} is not a whole number") from None
+            raise argparse.ArgumentTypeError(f"{text!r} is not an integer") from None
         if not least <= value <= most:
             raise argparse.ArgumentTypeError(f"{value} is not between {least} and {most}")
         return value
@@ -65,14 +67,14 @@ def whole(least: int, most: int = 2**63 - 1) -> Callable[[str], int]:
 
 
 def real(least: float, most: float) -> Callable[[str], float]:
-    """An argparse type: a number from ``least`` to ``most``."""
+    """Return an argparse type that accepts a number from ``least`` to ``most``, inclusive."""
 
     def convert(text: str) -> float:
         try:
             value = float(text)
         except ValueError:
             raise argparse.ArgumentTypeError(f"{text!r} is not a number") from None
-        if not least <= value <= most:  # also refuses nan
+        if not least <= value <= most:  # This comparison also rejects NaN.
             raise argparse.ArgumentTypeError(f"{text} is not between {least:g} and {most:g}")
         return value
 
@@ -80,7 +82,7 @@ def real(least: float, most: float) -> Callable[[str], float]:
 
 
 class StopSignal:
-    """Becomes true when SIGTERM or SIGINT asks the process to end early."""
+    """A flag that is set when the process receives SIGTERM or SIGINT."""
 
     def __init__(self) -> None:
         self.requested = False
@@ -95,7 +97,7 @@ class StopSignal:
 
 @dataclass
 class Job:
-    """One run of a workload in its folder: ``out/``, ``checkpoint/``, ``progress.jsonl``, ``result.json``."""
+    """One run of a workload, with its ``out/``, ``checkpoint/``, ``progress.jsonl`` and ``result.json``."""
 
     folder: Path
     clock: Callable[[], float] = time.monotonic
@@ -104,9 +106,9 @@ class Job:
 
     @classmethod
     def open(cls, job_dir: Path | None) -> Job:
-        """Prepare the folder: an earlier attempt's outputs, progress and result go, its checkpoint stays.
+        """Prepare the job directory: clear the previous attempt's progress and result, but keep its checkpoint.
 
-        Raises WorkloadError when the folder cannot be written.
+        Raises WorkloadError if the directory is not writable.
         """
         job = cls(job_dir or Path(os.environ.get("RINGRIFT_JOB_DIR", ".")))
         try:
@@ -115,7 +117,7 @@ class Job:
             (job.folder / "result.json").unlink(missing_ok=True)
             (job.folder / "progress.jsonl").write_text("")
         except OSError as error:
-            raise WorkloadError(f"The job folder {job.folder} cannot be written: {error.strerror}.") from error
+            raise WorkloadError(f"Cannot write to the job directory {job.folder}: {error.strerror}.") from error
         return job
 
     @property
@@ -129,7 +131,7 @@ class Job:
     def progress(
         self, counts: Mapping[str, int], metrics: Mapping[str, str] | None = None, *, force: bool = False
     ) -> None:
-        """Append the running totals, at most one line each PROGRESS_EVERY_S unless ``force``."""
+        """Append the running totals to the progress file, at most once per PROGRESS_EVERY_S unless ``force`` is set."""
         now = self.clock()
         if not force and self._reported_at is not None and now - self._reported_at < PROGRESS_EVERY_S:
             return
@@ -139,12 +141,12 @@ class Job:
             file.write(line + b"\n")
 
     def finish(self, result: Mapping[str, Any]) -> None:
-        """Publish ``result.json`` whole: written beside its place, flushed to disk, then renamed."""
+        """Write ``result.json`` atomically: write a temporary file, flush it to disk, then rename it."""
         write_atomically(self.folder / "result.json", lenient_json.dumps(result, indent=1))
 
 
 def run(main: Callable[[Sequence[str], StopSignal], int], arguments: Sequence[str] | None = None) -> NoReturn:
-    """Run a workload and leave with its exit code; a WorkloadError is one sentence and exit 1."""
+    """Run a workload and exit with its exit code. On WorkloadError, print the message and exit with code 1."""
     stop = StopSignal()
     stop.install()
     try:

@@ -1,6 +1,7 @@
-"""Selection of the device that a built-in program computes on.
+"""Selects the device (CPU or GPU) on which a built-in workload runs.
 
-A job that was granted a GPU uses it or fails. On the CPU it would hold the GPU and run a hundred times slower.
+A job that was allocated a GPU must use it or fail. Falling back to the CPU would leave the GPU reserved while the job
+runs about 100 times slower.
 """
 
 from __future__ import annotations
@@ -14,12 +15,12 @@ from dataclasses import dataclass
 from executors.machine.gpu.errors import UNUSABLE_GPU
 from executors.workloads.contract import WorkloadError
 
-#: values of CUDA_VISIBLE_DEVICES with which people and Slurm hide all GPUs
+#: Values of CUDA_VISIBLE_DEVICES that users and Slurm set to hide all GPUs.
 NO_GPUS = frozenset({"", "-1", "none", "nodevfiles"})
 
 
 class UnusableGpuError(WorkloadError):
-    """The installed torch cannot compute on the GPU."""
+    """The installed build of torch cannot use the GPU."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ def select(requested: str) -> Device:
         raise WorkloadError(f"There is no CUDA device: CUDA_VISIBLE_DEVICES is {visible!r}; use --device cpu or auto.")
     required = requested == "cuda" or visible is not None
     if not required and not _has_driver():
-        return CPU  # without importing torch, which takes seconds
+        return CPU  # Avoid importing torch, which takes seconds.
     try:
         return _cuda_device()
     except UnusableGpuError as error:
@@ -90,7 +91,7 @@ def _cuda_device() -> Device:
         torch.ones(1, device="cuda").add(1).item()
     except RuntimeError as error:
         if "no kernel image" not in str(error):
-            raise  # memory and device errors have failure classes of their own
+            raise  # Memory and device errors are classified separately.
         major, minor = torch.cuda.get_device_capability()
         raise _unusable(
             f"{build} has no kernels for the {name}, compute capability {major}.{minor}",

@@ -1,4 +1,4 @@
-"""Who plays: from a batch of positions to a batch of actions."""
+"""Game-playing engines, which choose an action for each position in a batch."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ HEURISTIC_CHUNK = 16384
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """What was played, int64 [batch], and the policy to learn from it, float [batch, actions].
+    """The chosen actions, int64 [batch], and the policy targets for training, float [batch, actions].
 
-    ``score`` is what a search believes that the mover will score, float [batch].
+    ``score``, float [batch], is the search's estimate of the final score of the player to move.
     """
 
     action: Array
@@ -29,7 +29,7 @@ class Decision:
 
     @staticmethod
     def joined(rows: Sequence[Array], parts: Sequence[Decision]) -> Decision:
-        """One decision from several, each of which is about some rows of a batch."""
+        """Merge decisions for subsets of a batch into one. ``rows[i]`` holds the batch indices of ``parts[i]``."""
         order = np.argsort(np.concatenate(rows))
         score = [np.full(len(part.action), np.nan) if part.score is None else part.score for part in parts]
         return Decision(
@@ -43,21 +43,21 @@ T = TypeVar("T", bound=State, contravariant=True)
 
 
 class Engine(Protocol[T]):
-    """A player of unfinished positions."""
+    """Chooses actions for a batch of positions whose games are not over."""
 
     def decide(self, state: T) -> Decision: ...
 
 
 def sample(weights: Array, generator: np.random.Generator) -> Array:
-    """Draw one action a row, in proportion to non-negative weights [batch, actions]."""
-    sums = weights.cumsum(1, dtype=np.float64)
-    drawn = generator.random((len(weights), 1)) * sums[:, -1:]
-    chosen: Array = (sums <= drawn).sum(1)
-    return chosen
+    """Sample one action per row, with probability proportional to the non-negative weights [batch, actions]."""
+    cumulative = weights.cumsum(1, dtype=np.float64)
+    threshold = generator.random((len(weights), 1)) * cumulative[:, -1:]
+    actions: Array = (cumulative <= threshold).sum(1)
+    return actions
 
 
 class Random(Generic[S]):
-    """Every legal action is equally likely."""
+    """An engine that picks uniformly at random among the legal actions."""
 
     def __init__(self, game: Game[S], generator: np.random.Generator) -> None:
         self.game = game
@@ -70,17 +70,18 @@ class Random(Generic[S]):
 
 @dataclass(frozen=True, slots=True)
 class Weights:
-    """What the heuristic prefers among actions that neither win nor lose at once."""
+    """Weights that the heuristic engine uses to rank actions that neither win nor lose immediately."""
 
-    #: the power of the game's own preference, for the middle of the board
+    #: Exponent applied to the game's built-in preference for central columns.
     centre: float = 1.0
-    #: for lines of its own, and for those of others, by how far they have come
+    #: Weights for extending the player's own lines (`build`) and blocking opponents' lines (`block`). Both are
+    #: multiplied by how complete the lines are.
     build: float = 0.0
     block: float = 0.0
 
 
 class Heuristic(Generic[S]):
-    """Wins at once when it can, avoids a reply that wins at once when it can, else plays by preference."""
+    """An engine that wins immediately if possible, avoids immediate losses, and otherwise samples by weight."""
 
     def __init__(self, game: Game[S], generator: np.random.Generator, weights: Weights = Weights()) -> None:
         self.game = game
@@ -94,24 +95,26 @@ class Heuristic(Generic[S]):
         rows, actions = np.nonzero(legal)
         for start in range(0, len(rows), HEURISTIC_CHUNK):
             row, action = rows[start : start + HEURISTIC_CHUNK], actions[start : start + HEURISTIC_CHUNK]
-            after = self.game.step(state.take(row), action)
-            safe[row, action] = ~self.game.winning(after).any(1)
+            next_state = self.game.step(state.take(row), action)
+            safe[row, action] = ~self.game.winning(next_state).any(1)
         best = np.where(wins.any(1, keepdims=True), wins, np.where(safe.any(1, keepdims=True), safe, legal))
         weights = best * self.game.preference if self.weights == Weights() else self._weighed(state, best)
         return Decision(sample(weights, self.generator), weights / weights.sum(1, keepdims=True))
 
     def _weighed(self, state: S, best: Array) -> Array:
-        """How attractive each action is, float [batch, actions]: the best of them 1, those that are not ``best`` 0."""
-        given = self.weights
-        own, others = self.game.lines(state)
-        pull = given.centre * np.log(self.game.preference) + given.build * own + given.block * others
-        pull = np.where(best, pull, -np.inf)
-        found: Array = np.exp(pull - pull.max(1, keepdims=True))
-        return found
+        """Return sampling weights, float [batch, actions], with a maximum of 1. Actions outside ``best`` get 0."""
+        weights = self.weights
+        own_lines, opponent_lines = self.game.lines(state)
+        logits = (
+            weights.centre * np.log(self.game.preference) + weights.build * own_lines + weights.block * opponent_lines
+        )
+        logits = np.where(best, logits, -np.inf)
+        action_weights: Array = np.exp(logits - logits.max(1, keepdims=True))
+        return action_weights
 
 
 class PolicyOnly(Generic[S]):
-    """Asks the network once and draws from its policy; a low temperature favours the best actions."""
+    """An engine that samples from the network's policy without search. A low temperature favors the best actions."""
 
     def __init__(self, game: Game[S], network: Network, generator: np.random.Generator, temperature: float) -> None:
         self.evaluate = Evaluator(game, network, foresight=False)
@@ -124,9 +127,9 @@ class PolicyOnly(Generic[S]):
 
 
 class GumbelMcts(Generic[S]):
-    """Gumbel search; with a generator it explores, without one it plays what it believes in.
+    """An engine that uses Gumbel MCTS. It explores if given a random generator, and otherwise plays greedily.
 
-    With ``foresight`` every position the search reaches is also tried for a win at once.
+    With ``foresight``, every position that the search reaches is also checked for an immediate win.
     """
 
     def __init__(
@@ -152,5 +155,5 @@ class GumbelMcts(Generic[S]):
     def decide(self, state: S) -> Decision:
         shape = (len(self.game.mover(state)), self.game.actions)
         noise = np.zeros(shape) if self.generator is None else self.generator.gumbel(size=shape)
-        improved = self.search.run(state, noise)
-        return Decision(improved.action, improved.policy, improved.score)
+        result = self.search.run(state, noise)
+        return Decision(result.action, result.policy, result.score)

@@ -1,10 +1,10 @@
 """Compare two players over groups of games: ``python -m executors.workloads.evaluation --config KEY --a .. --b ..``.
 
-A group is one random opening played from every distribution of the seats: with two players two games, with n
-players n games of one A against n - 1 B and n games of one B against n - 1 A, so that equal players
-expect half of the points.
+A group is one random opening played once with each seat assignment. A two-player group has two games. An n-player group
+has n games of one A against n - 1 copies of B, and n games of one B against n - 1 copies of A. Equally strong players
+therefore expect half of the points each.
 
-Games from one opening tell nearly the same story, so all openings of a job are different.
+Games from the same opening are strongly correlated, so a job never reuses an opening for another group.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from executors.workloads.games.base import AnyGame, Array, State
 
 OPENINGS, PLAYER_A, PLAYER_B = 0, 1, 2
 OPENING_TRIES = 100
-#: A match is played by many jobs that do not know of each other. Engines repeat most of a game from an opening, so
-#: openings are drawn from at least so many sequences of plies.
+#: Minimum number of move sequences from which openings are sampled. The jobs of a match run independently, and two jobs
+#: that pick the same opening would play nearly identical games.
 SEQUENCES = 1 << 20
 DRAW = -1
 
 
 def seatings(seats: int) -> Array:
-    """Bool [games of a group, seats]: true where A sits."""
-    alone = np.eye(seats, dtype=np.bool_)
-    return alone if seats == 2 else np.concatenate([alone, ~alone])
+    """Return the seat assignments of a group, bool [games, seats], which are true where player A is seated."""
+    single_seat = np.eye(seats, dtype=np.bool_)
+    return single_seat if seats == 2 else np.concatenate([single_seat, ~single_seat])
 
 
 def opening_plies(game: AnyGame, fewest: int) -> int:
-    """How many random plies an opening has, so that the jobs of a match hardly ever play the same one."""
+    """Return the number of random opening plies needed to make duplicate openings within a match unlikely."""
     plies = fewest
     while game.actions**plies < SEQUENCES:
         plies += 1
@@ -45,9 +45,9 @@ def opening_plies(game: AnyGame, fewest: int) -> int:
 
 
 class Openings:
-    """Deals positions after random plies, each one once, in none of which the mover wins at once.
+    """Generates distinct random opening positions in which the player to move has no immediate win.
 
-    There are ``plies`` random plies, and more as soon as most of what they lead to has been dealt.
+    Openings start with ``plies`` random plies. The length increases when most sampled positions are duplicates.
     """
 
     def __init__(self, game: AnyGame, plies: int, generator: np.random.Generator) -> None:
@@ -57,26 +57,29 @@ class Openings:
         self.dealt = np.zeros(0, np.uint64)
 
     def deal(self, count: int) -> State:
-        """Return ``count`` new positions; raises WorkloadError when nearly every game is over by then."""
-        found: list[State] = []
+        """Return ``count`` unused openings. Raises WorkloadError if nearly all games end during the opening."""
+        batches: list[State] = []
         for _ in range(OPENING_TRIES):
             state = self._drawn(count)
             identity = self.game.identity(state)
-            first = np.sort(np.unique(identity, return_index=True)[1])
-            new = first[~np.isin(identity[first], self.dealt)]
-            found.append(state.take(new))
-            self.dealt = np.concatenate([self.dealt, identity[new]])
-            count -= len(new)
+            unique_rows = np.sort(np.unique(identity, return_index=True)[1])
+            new_rows = unique_rows[~np.isin(identity[unique_rows], self.dealt)]
+            batches.append(state.take(new_rows))
+            self.dealt = np.concatenate([self.dealt, identity[new_rows]])
+            count -= len(new_rows)
             if count == 0:
-                return type(state).join(found)
-            self.plies += 2 * len(new) < len(identity)
-        raise WorkloadError(f"Too few games of {self.game.key} last {self.plies} random plies; lower --opening-plies.")
+                return type(state).join(batches)
+            self.plies += 2 * len(new_rows) < len(identity)
+        raise WorkloadError(
+            f"Too few games of {self.game.key} are still undecided after {self.plies} random plies; "
+            "lower --opening-plies."
+        )
 
     def _drawn(self, count: int) -> State:
         game = self.game
         state: State = game.start(count)
         for _ in range(self.plies):
-            # A finished game has no legal action and ignores the one it is given.
+            # A finished game has no legal actions, so pass it an arbitrary action, which `step` ignores.
             state = game.step(state, sample(game.legal(state) | game.done(state)[:, None], self.generator))
         return state.take(~game.done(state) & ~game.winning(state).any(1))
 
@@ -84,32 +87,32 @@ class Openings:
 def play_out(
     game: AnyGame, state: State, a_sits: Array, a: Engine[State], b: Engine[State], stop: StopSignal
 ) -> Array | None:
-    """Play all games to their end; int64 [games] of winning seats, DRAW for none; None when stopped.
+    """Play all games to the end and return the winning seats, int64 [games], or None if a stop was requested.
 
-    ``a_sits`` is bool [games, seats].
+    A drawn game has the value DRAW. ``a_sits``, bool [games, seats], is true where player A is seated.
     """
     winner = np.full(len(a_sits), DRAW)
-    number = np.arange(len(a_sits))
-    while len(number):
+    game_ids = np.arange(len(a_sits))
+    while len(game_ids):
         if stop.requested:
             return None
-        a_moves = a_sits[number, game.mover(state)]
-        action = np.zeros(len(number), np.int64)
+        a_moves = a_sits[game_ids, game.mover(state)]
+        action = np.zeros(len(game_ids), np.int64)
         for engine, moves in ((a, a_moves), (b, ~a_moves)):
             if moves.any():
                 action[moves] = engine.decide(state.take(moves)).action
         state = game.step(state, action)
-        over = game.done(state)
-        if over.any():
-            scores = game.scores(state.take(over))
-            winner[number[over]] = np.where(scores.max(1) == 1, scores.argmax(1), DRAW)
-            number, state = number[~over], state.take(~over)
+        finished = game.done(state)
+        if finished.any():
+            scores = game.scores(state.take(finished))
+            winner[game_ids[finished]] = np.where(scores.max(1) == 1, scores.argmax(1), DRAW)
+            game_ids, state = game_ids[~finished], state.take(~finished)
     return winner
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What finished groups came to; all fields are ready for ``result.json``."""
+    """Aggregated results of the finished groups. All fields can be written directly to ``result.json``."""
 
     groups: int
     tally: list[dict[str, int]]
@@ -122,15 +125,15 @@ class Outcome:
 
 
 def score(winner: Array, pattern: Array) -> Outcome:
-    """Count games [groups, games of a group] of winning seats against the seatings they were played in."""
-    groups, size = winner.shape
-    drawn = winner == DRAW
-    a_won = pattern[np.arange(size), winner] & ~drawn
-    half_points = (2 * a_won + drawn).sum(1)
+    """Tally the winning seats [groups, games per group], given the seat assignments in ``pattern``."""
+    groups, group_size = winner.shape
+    is_draw = winner == DRAW
+    a_won = pattern[np.arange(group_size), winner] & ~is_draw
+    half_points = (2 * a_won + is_draw).sum(1)
     tally = []
     for seats_a in sorted(set(pattern.sum(1).tolist())):
         rows = pattern.sum(1) == seats_a
-        wins_a, draws = int(a_won[:, rows].sum()), int(drawn[:, rows].sum())
+        wins_a, draws = int(a_won[:, rows].sum()), int(is_draw[:, rows].sum())
         total = groups * int(rows.sum())
         tally.append(
             {
@@ -141,65 +144,73 @@ def score(winner: Array, pattern: Array) -> Outcome:
                 "draws": draws,
             }
         )
-    histogram = np.bincount(half_points, minlength=2 * size + 1).tolist()
+    histogram = np.bincount(half_points, minlength=2 * group_size + 1).tolist()
     return Outcome(groups, tally, histogram, int(half_points.sum()))
 
 
 def parser() -> Arguments:
-    """The arguments of this program."""
-    found = Arguments("evaluation", "Compare two players over groups of seat-rotated games.")
-    found.add_argument("--config", required=True, help="such as connect4_2p")
-    found.add_argument("--a", required=True, help="a model file, random, heuristic, or weights of it")
-    found.add_argument("--b", required=True, help="a model file, random, heuristic, or weights of it")
-    found.add_argument("--groups", type=whole(1, 100_000), default=50)
-    found.add_argument(
+    """Build the command-line parser for the evaluation workload."""
+    arg_parser = Arguments("evaluation", "Compare two players over groups of seat-rotated games.")
+    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_argument(
+        "--a", required=True, help="player A: a model file, random, heuristic, or heuristic weights"
+    )
+    arg_parser.add_argument(
+        "--b", required=True, help="player B: a model file, random, heuristic, or heuristic weights"
+    )
+    arg_parser.add_argument("--groups", type=whole(1, 100_000), default=50)
+    arg_parser.add_argument(
         "--engine",
         type=players.played,
         default="gumbel-mcts",
-        help="how models are played: gumbel-mcts or policy-only, with :N for its simulations or temperature; "
-        "A,B for one each",
+        help="engine for model players: gumbel-mcts[:SIMULATIONS] or policy-only[:TEMPERATURE]; "
+        "give two comma-separated engines to set one for each player",
     )
-    found.add_argument("--opening-plies", type=whole(0, 64), default=4, help="fewest random plies")
-    found.add_argument("--batch", type=whole(1, 65536), default=256, help="games in play at a time")
-    players.add_engine_arguments(found, simulations=16, temperature=0.25)
-    return found
+    arg_parser.add_argument(
+        "--opening-plies", type=whole(0, 64), default=4, help="minimum number of random opening plies"
+    )
+    arg_parser.add_argument("--batch", type=whole(1, 65536), default=256, help="number of games played concurrently")
+    players.add_engine_arguments(arg_parser, simulations=16, temperature=0.25)
+    return arg_parser
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
-    """Write tally and histogram of the finished groups; zero of them is an error."""
-    chosen = parser().parse_args(arguments)
-    game = games.load(chosen.config)
-    a = _player("a", chosen.a, PLAYER_A, game, chosen)
-    b = _player("b", chosen.b, PLAYER_B, game, chosen)
-    job = Job.open(chosen.job_dir)
+    """Play the games and write the tally and histogram of the finished groups. Fail if no group finished."""
+    args = parser().parse_args(arguments)
+    game = games.load(args.config)
+    a = _player("a", args.a, PLAYER_A, game, args)
+    b = _player("b", args.b, PLAYER_B, game, args)
+    job = Job.open(args.job_dir)
     pattern = seatings(game.players)
-    size = len(pattern)
-    job.total = {"games": chosen.groups * size, "groups": chosen.groups}
+    group_size = len(pattern)
+    job.total = {"games": args.groups * group_size, "groups": args.groups}
     job.progress({"games": 0, "groups": 0}, force=True)
-    plies = opening_plies(game, chosen.opening_plies)
-    openings = Openings(game, plies, players.generator(chosen.seed, OPENINGS))
+    plies = opening_plies(game, args.opening_plies)
+    openings = Openings(game, plies, players.generator(args.seed, OPENINGS))
     winners: list[Array] = []
-    done = 0
-    while done < chosen.groups:
-        count = min(max(1, chosen.batch // size), chosen.groups - done)
+    finished_groups = 0
+    while finished_groups < args.groups:
+        count = min(max(1, args.batch // group_size), args.groups - finished_groups)
         state = openings.deal(count)
-        winner = play_out(game, state.take(np.arange(count).repeat(size)), np.tile(pattern, (count, 1)), a, b, stop)
+        winner = play_out(
+            game, state.take(np.arange(count).repeat(group_size)), np.tile(pattern, (count, 1)), a, b, stop
+        )
         if winner is None:
             break
-        winners.append(winner.reshape(count, size))
-        done += count
-        job.progress({"games": done * size, "groups": done})
+        winners.append(winner.reshape(count, group_size))
+        finished_groups += count
+        job.progress({"games": finished_groups * group_size, "groups": finished_groups})
     if not winners:
-        raise WorkloadError("The evaluation was stopped before its first group ended; it says nothing.")
+        raise WorkloadError("The evaluation was stopped before any group of games finished, so it has no result.")
     outcome = score(np.concatenate(winners), pattern)
     counts = {"games": outcome.games, "groups": outcome.groups}
     metrics = {
         "score": f"{outcome.half_points / (2 * outcome.games):.4f}",
-        "distinct_openings": str(done),
-        "device": players.device_name((a, b), chosen.device),
+        "distinct_openings": str(finished_groups),
+        "device": players.device_name((a, b), args.device),
     }
     job.progress(counts, metrics, force=True)
-    stopped = {"stopped": True} if done < chosen.groups else {}
+    stopped = {"stopped": True} if finished_groups < args.groups else {}
     job.finish(
         {
             "counts": counts,
@@ -213,17 +224,19 @@ def main(arguments: Sequence[str], stop: StopSignal) -> int:
     return EXIT_OK
 
 
-def _player(side: str, word: str, stream: int, game: AnyGame, chosen: argparse.Namespace) -> Engine[State]:
-    """The player of a side. An error says which one it is, so that the other is not blamed for it."""
-    how, arguments = chosen.engine[0 if side == "a" else -1]
-    name = word if word in BASELINES else how
-    settings = argparse.Namespace(**(vars(chosen) | arguments))
+def _player(side: str, player_spec: str, stream: int, game: AnyGame, args: argparse.Namespace) -> Engine[State]:
+    """Create the engine for one side. Errors identify the side, so that its opponent is not blamed for the failure."""
+    engine_name, overrides = args.engine[0 if side == "a" else -1]
+    name = player_spec if player_spec in BASELINES else engine_name
+    settings = argparse.Namespace(**(vars(args) | overrides))
     try:
-        if weights := players.read_weights(word):
-            return Heuristic(game, players.generator(chosen.seed, stream), weights)
-        return players.engine(name, game, Path(word), players.generator(chosen.seed, stream), settings, explore=False)
+        if weights := players.read_weights(player_spec):
+            return Heuristic(game, players.generator(args.seed, stream), weights)
+        return players.engine(
+            name, game, Path(player_spec), players.generator(args.seed, stream), settings, explore=False
+        )
     except devices.UnusableGpuError:
-        raise  # the node is at fault, and the player must not forfeit for it
+        raise  # The node is at fault, so the player must not forfeit.
     except WorkloadError as error:
         raise WorkloadError(f"player {side} cannot play: {error}") from error
 

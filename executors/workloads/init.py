@@ -1,4 +1,4 @@
-"""Write the untrained network of a seed: ``python -m executors.workloads.init --config KEY --seed S``."""
+"""Create an untrained model from a seed: ``python -m executors.workloads.init --config KEY --seed S``."""
 
 from __future__ import annotations
 
@@ -11,22 +11,24 @@ from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 
 
 def parser() -> Arguments:
-    """The arguments of this program."""
-    found = Arguments("init", "Write the untrained network of a seed.")
-    found.add_argument("--config", required=True, help="such as connect4_2p")
-    found.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32)
-    found.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1)
-    found.add_argument("--lines", choices=("on", "off"), default="off", help="tell the net the lines through each cell")
-    return found
+    """Build the command-line parser for the model initialization workload."""
+    arg_parser = Arguments("init", "Create an untrained model from a random seed.")
+    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32)
+    arg_parser.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1)
+    arg_parser.add_argument(
+        "--lines", choices=("on", "off"), default="off", help="add input features for the lines through each cell"
+    )
+    return arg_parser
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
-    """Write ``out/model.pt``; too short to be stopped half way."""
-    chosen = parser().parse_args(arguments)
-    game = games.load(chosen.config)
-    job = Job.open(chosen.job_dir)
-    spec = NetSpec(game.key, chosen.channels, chosen.blocks, lines=chosen.lines == "on")
-    net.save(job.out / "model.pt", net.untrained(game, spec, chosen.seed), 0)
+    """Write ``out/model.pt``. The stop signal is ignored because this finishes quickly."""
+    args = parser().parse_args(arguments)
+    game = games.load(args.config)
+    job = Job.open(args.job_dir)
+    spec = NetSpec(game.key, args.channels, args.blocks, lines=args.lines == "on")
+    net.save(job.out / "model.pt", net.untrained(game, spec, args.seed), 0)
     counts = {"steps": 0, "samples": 0}
     job.progress(counts, force=True)
     job.finish(

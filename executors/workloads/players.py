@@ -1,4 +1,4 @@
-"""From the words on a command line to a network and an engine."""
+"""Creates networks and engines from command-line arguments."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ MAX_WEIGHTS_BYTES = 1 << 20
 
 
 def read_weights(word: str) -> Weights | None:
-    """The weights of the heuristic that a text is, or that the file of this name has; None of anything else.
+    """Parse heuristic weights from inline JSON or from a file path. Return None if the argument is neither.
 
-    Raises WorkloadError for weights of another heuristic.
+    Raises WorkloadError if the weights are invalid or belong to a different heuristic.
     """
     text = os.fsencode(word)
     if not word.startswith("{"):
@@ -39,11 +39,13 @@ def read_weights(word: str) -> Weights | None:
     try:
         return Weights(**heuristic_weights.decode(text))
     except (ValueError, TypeError) as error:
-        raise WorkloadError(f"{word[:200]} has {error}; this heuristic weighs centre, build and block") from error
+        raise WorkloadError(
+            f"invalid heuristic weights in {word[:200]}: {error}; the supported weights are centre, build and block"
+        ) from error
 
 
 def on_gpu(device: str) -> bool:
-    """Return whether networks play on a GPU. Raises WorkloadError like `devices.select`."""
+    """Return whether inference runs on a GPU. Raises WorkloadError like `devices.select`."""
     return devices.select(device) is not devices.CPU
 
 
@@ -54,26 +56,42 @@ def device_name(engines: Iterable[Engine[State]], requested: str) -> str:
 
 
 def played(text: str) -> tuple[tuple[str, dict[str, float]], ...]:
-    """An argparse type: `gumbel-mcts`, `policy-only:0.5`, or two of them with a comma between, one for each side.
+    """Parse `--engine`: one engine, such as `gumbel-mcts` or `policy-only:0.5`, or two separated by a comma.
 
-    An engine is its name and the arguments that it changes.
+    Returns each engine's name and the arguments that it overrides. With two engines, each side gets its own.
     """
-    words = text.split(",")
-    if len(words) > 2:
-        raise argparse.ArgumentTypeError(f"{text!r} names {len(words)} engines; there are two sides")
+    engine_specs = text.split(",")
+    if len(engine_specs) > 2:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} lists {len(engine_specs)} engines; expected at most 2, one for each side"
+        )
     try:
-        return tuple(read_engine(word.strip()) for word in words)
+        return tuple(read_engine(engine_spec.strip()) for engine_spec in engine_specs)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def add_engine_arguments(parser: argparse.ArgumentParser, *, simulations: int, temperature: float) -> None:
-    """The arguments that ``engine`` reads."""
+    """Add the command-line arguments that the ``engine`` function reads."""
     parser.add_argument("--simulations", type=whole(1, 4096), default=simulations)
-    parser.add_argument("--temperature", type=real(0.01, 100), default=temperature, help="of policy-only")
-    parser.add_argument("--foresight", choices=("on", "off"), default="on", help="try leaves for wins")
-    parser.add_argument("--considered", type=whole(1, 1024), default=16, help="root actions in the halving")
-    parser.add_argument("--score-scale", type=real(0.001, 100), default=1.0, help="trust in searched scores")
+    parser.add_argument(
+        "--temperature",
+        type=real(0.01, 100),
+        default=temperature,
+        help="sampling temperature of the policy-only engine",
+    )
+    parser.add_argument(
+        "--foresight", choices=("on", "off"), default="on", help="check each leaf of the search for an immediate win"
+    )
+    parser.add_argument(
+        "--considered", type=whole(1, 1024), default=16, help="number of root actions considered by sequential halving"
+    )
+    parser.add_argument(
+        "--score-scale",
+        type=real(0.001, 100),
+        default=1.0,
+        help="weight of search scores relative to the policy logits",
+    )
 
 
 def engine(
@@ -86,19 +104,19 @@ def engine(
     explore: bool,
     weights: Weights = Weights(),
 ) -> Engine[State]:
-    """Build an engine; without ``explore`` a search plays what it believes best. ``weights`` are the heuristic's.
+    """Build an engine. Without ``explore``, a search plays greedily. ``weights`` configure the heuristic engine.
 
-    ``model`` is a file, or the description of the untrained network of the seed. Raises WorkloadError when an engine
-    with a network cannot have it.
+    ``model`` is a model file, or the spec of an untrained network to create from the seed. Raises WorkloadError if the
+    engine needs a network and it cannot be loaded.
     """
     if name in BASELINES:
         return Random(game, generator) if name == "random" else Heuristic(game, generator, weights)
-    answers = network(model, game, chosen)
+    infer = network(model, game, chosen)
     if name == "policy-only":
-        return PolicyOnly(game, answers, generator, chosen.temperature)
+        return PolicyOnly(game, infer, generator, chosen.temperature)
     return GumbelMcts(
         game,
-        answers,
+        infer,
         generator if explore else None,
         simulations=chosen.simulations,
         considered=chosen.considered,
@@ -108,28 +126,28 @@ def engine(
 
 
 def network(model: Path | NetSpec, game: AnyGame, chosen: argparse.Namespace) -> Network:
-    """A network for playing: on a GPU by torch, else by ONNX Runtime."""
+    """Return an inference function that uses torch on a GPU, or ONNX Runtime on the CPU."""
     use_gpu = on_gpu(chosen.device)
     if isinstance(model, Path) and not use_gpu:
         return _compiled(modelfile.read(model, game.key), game, chosen.threads, model)
-    from executors.workloads.nn import net  # torch takes seconds to import, and only this needs it
+    from executors.workloads.nn import net  # Imported lazily, because importing torch takes seconds.
 
-    trained = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
+    torch_net = net.load(model, game)[0] if isinstance(model, Path) else net.untrained(game, model, chosen.seed)
     if use_gpu:
-        return net.playing(trained, net.prepare(chosen.threads, "cuda"))
-    weights = {name: value.numpy() for name, value in trained.state_dict().items()}
-    return _compiled(Model(trained.spec, 0, weights), game, chosen.threads, model)
+        return net.playing(torch_net, net.prepare(chosen.threads, "cuda"))
+    weights = {name: value.numpy() for name, value in torch_net.state_dict().items()}
+    return _compiled(Model(torch_net.spec, 0, weights), game, chosen.threads, model)
 
 
 def _compiled(model: Model, game: AnyGame, threads: int, origin: Path | NetSpec) -> Network:
-    from executors.workloads.nn.compiled import Compiled  # the baselines and a GPU do without ONNX Runtime
+    from executors.workloads.nn.compiled import Compiled  # Baselines and GPU inference do not need ONNX Runtime.
 
     try:
         return Compiled(game, model.weights, model.spec, threads)
     except (KeyError, ValueError) as error:
-        raise WorkloadError(f"The weights in the model {origin} do not fit its own description.") from error
+        raise WorkloadError(f"The weights in the model {origin} do not match its declared architecture.") from error
 
 
 def generator(seed: int, stream: int) -> np.random.Generator:
-    """Return an independent source of randomness for each (seed, stream)."""
+    """Return an independent random number generator for each (seed, stream) pair."""
     return np.random.default_rng([seed, stream])

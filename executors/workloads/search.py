@@ -1,9 +1,9 @@
-"""Gumbel search over many games at once, the trees held in arrays.
+"""Batched Gumbel MCTS, with the search trees stored in arrays.
 
-Root: actions sampled without replacement by Gumbel noise, halved in rounds; inside the tree: the action that
-brings the visits closest to the improved policy. After Danihelka et al., "Policy improvement by planning with
-Gumbel" (ICLR 2022), sections 3 to 5. With more than two players every edge keeps the score of the
-seat that chooses it (max-n).
+At the root, actions are sampled without replacement using Gumbel noise and narrowed down by sequential halving. Below
+the root, the search picks the action that moves the visit counts closest to the improved policy. See Danihelka et al.,
+"Policy improvement by planning with Gumbel" (ICLR 2022), sections 3 to 5. With more than two players, each edge stores
+the score of the player who chooses it (max-n).
 """
 
 from __future__ import annotations
@@ -17,36 +17,37 @@ import numpy as np
 from executors.workloads.games.base import Array, Game, S
 
 IMPOSSIBLE = np.float32(-1e9)
-#: how much searched scores weigh against the logits before anything was visited
+#: Weight of search scores relative to the logits before any action has been visited.
 VISIT_OFFSET = 50.0
 
-#: observation int8 [batch, height, width] -> logits [batch, actions] and scores [batch, players], the mover's first
+#: Maps int8 observations [batch, height, width] to logits [batch, actions] and scores [batch, players]. The scores
+#: start with the player to move.
 Network = Callable[[Array], tuple[Array, Array]]
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """Beliefs about a batch: logits [batch, actions], illegal ones IMPOSSIBLE; scores [batch, seats]."""
+    """Logits [batch, actions] and predicted scores [batch, seats]. Illegal actions have the logit IMPOSSIBLE."""
 
     logits: Array
     scores: Array
 
 
 def softmax(logits: Array) -> Array:
-    """Each row's exponentials, summing to one."""
-    powers = np.exp(logits - logits.max(1, keepdims=True))
-    shares: Array = powers / powers.sum(1, keepdims=True)
-    return shares
+    """Return the softmax of each row."""
+    exponentials = np.exp(logits - logits.max(1, keepdims=True))
+    probabilities: Array = exponentials / exponentials.sum(1, keepdims=True)
+    return probabilities
 
 
 class Evaluator(Generic[S]):
-    """Says what to believe about positions: the rules where they are certain, else the network.
+    """Evaluates positions, using the game rules if the outcome is certain and the network otherwise.
 
-    With ``foresight`` a mover who can win at once does; its other actions count as impossible. That costs less
-    than the network's forward pass and lets a search of few simulations see every threat of the next seat.
+    With ``foresight``, a player who can win immediately is assumed to do so, and all other actions are masked. This
+    check is cheaper than a forward pass, and lets a search with few simulations see every threat by the next player.
 
-    The network is asked about each position once: searches of successive plies and of games with the same opening
-    meet many positions again. Each place of the memory keeps the last answer that fell to it.
+    Network outputs are cached, because searches on successive plies and in games with the same opening reach many of
+    the same positions. The cache is direct-mapped: each slot holds the latest position that hashed to it.
     """
 
     PLACES = 1 << 16
@@ -59,7 +60,7 @@ class Evaluator(Generic[S]):
         self._filled = np.zeros(self.PLACES, np.bool_)
         self._logits = np.zeros((self.PLACES, game.actions), np.float32)
         self._scores = np.zeros((self.PLACES, game.players), np.float32)
-        # By mover: after how many turns each seat moves.
+        # For each player to move, the number of turns until each seat moves.
         self._turns = (np.arange(game.players) - np.arange(game.players)[:, None]) % game.players
 
     def __call__(self, state: S) -> Evaluation:
@@ -74,33 +75,33 @@ class Evaluator(Generic[S]):
             scores[won] = game.mover(state)[won, None] == np.arange(game.players)
             certain = certain | won
         logits = np.zeros(possible.shape, np.float32)
-        asked = np.flatnonzero(~certain)
-        if len(asked):
-            logits[asked], scores[asked] = self._ask(state, asked)
+        undecided = np.flatnonzero(~certain)
+        if len(undecided):
+            logits[undecided], scores[undecided] = self._ask(state, undecided)
         return Evaluation(np.where(possible, logits, IMPOSSIBLE), scores)
 
-    def _ask(self, state: S, asked: Array) -> tuple[Array, Array]:
-        """The network's logits and scores by seat for some of the positions, remembered or new."""
-        identity = self.game.identity(state)[asked]
-        place = (identity & np.uint64(self.PLACES - 1)).astype(np.int64)
-        logits, scores = self._logits.take(place, 0), self._scores.take(place, 0)
-        missing = np.flatnonzero((self._identities[place] != identity) | ~self._filled[place])
+    def _ask(self, state: S, rows: Array) -> tuple[Array, Array]:
+        """Return the logits and per-seat scores of the selected positions, running the network only on cache misses."""
+        identity = self.game.identity(state)[rows]
+        slots = (identity & np.uint64(self.PLACES - 1)).astype(np.int64)
+        logits, scores = self._logits.take(slots, 0), self._scores.take(slots, 0)
+        missing = np.flatnonzero((self._identities[slots] != identity) | ~self._filled[slots])
         if len(missing):
-            _, first, back = np.unique(identity[missing], return_index=True, return_inverse=True)
-            new = missing[first]
-            unknown = state.take(asked[new])
-            found, relative = self.network(self.game.observe(unknown))
-            by_seat = relative[np.arange(len(new))[:, None], self._turns.take(self.game.mover(unknown), 0)]
-            logits[missing], scores[missing] = found.take(back, 0), by_seat.take(back, 0)
-            where = place[new]
-            self._identities[where], self._filled[where] = identity[new], True
-            self._logits[where], self._scores[where] = found, by_seat
+            _, unique_rows, inverse = np.unique(identity[missing], return_index=True, return_inverse=True)
+            new_rows = missing[unique_rows]
+            uncached = state.take(rows[new_rows])
+            new_logits, relative_scores = self.network(self.game.observe(uncached))
+            by_seat = relative_scores[np.arange(len(new_rows))[:, None], self._turns.take(self.game.mover(uncached), 0)]
+            logits[missing], scores[missing] = new_logits.take(inverse, 0), by_seat.take(inverse, 0)
+            new_slots = slots[new_rows]
+            self._identities[new_slots], self._filled[new_slots] = identity[new_rows], True
+            self._logits[new_slots], self._scores[new_slots] = new_logits, by_seat
         return logits, scores
 
 
 @dataclass(frozen=True, slots=True)
 class Improved:
-    """The outcome of a search: action [batch], policy [batch, actions], and the mover's score [batch]."""
+    """A search result: action [batch], improved policy [batch, actions] and the current player's score [batch]."""
 
     action: Array
     policy: Array
@@ -108,26 +109,26 @@ class Improved:
 
 
 def halving_schedule(considered: int, simulations: int) -> list[int]:
-    """For each simulation, how many visits the root action to be tried next has had so far."""
+    """Return the sequential halving schedule: for each simulation, the visit count of the root action to try."""
     if considered <= 1:
         return list(range(simulations))
     rounds = max(1, (considered - 1).bit_length())
     schedule: list[int] = []
     visits = [0] * considered
-    left = considered
+    remaining = considered
     while len(schedule) < simulations:
-        for _ in range(max(1, simulations // (rounds * left))):
-            schedule.extend(visits[:left])
-            visits[:left] = [count + 1 for count in visits[:left]]
-        left = max(2, left // 2)
+        for _ in range(max(1, simulations // (rounds * remaining))):
+            schedule.extend(visits[:remaining])
+            visits[:remaining] = [count + 1 for count in visits[:remaining]]
+        remaining = max(2, remaining // 2)
     return schedule[:simulations]
 
 
 class GumbelSearch(Generic[S]):
-    """Searches ``simulations`` steps from every position of a batch.
+    """Runs ``simulations`` simulations from every position in a batch.
 
-    ``considered`` root actions enter the halving. A searched score q weighs
-    (``VISIT_OFFSET`` + most visits) * ``score_scale`` * q against the logits.
+    Sequential halving starts with ``considered`` root actions. A search score q is added to the logits as
+    (``VISIT_OFFSET`` + maximum visit count) * ``score_scale`` * q.
     """
 
     def __init__(
@@ -147,7 +148,7 @@ class GumbelSearch(Generic[S]):
         self._schedules = np.array([halving_schedule(count, simulations) for count in range(self._most + 1)])
 
     def run(self, root: S, noise: Array) -> Improved:
-        """Search unfinished positions; ``noise`` [batch, actions] is Gumbel(0, 1) to explore, zero not to."""
+        """Search unfinished positions. ``noise`` [batch, actions] is Gumbel(0, 1) to explore, or 0 for greedy play."""
         tree = _Tree(self, root)
         logits = tree.logits[:, 0]
         legal = logits > IMPOSSIBLE / 2
@@ -156,8 +157,8 @@ class GumbelSearch(Generic[S]):
         for simulation in range(self.simulations):
             _, visits, completed = tree.searched(tree.origin)
             eligible = legal & (visits == schedule[:, simulation, None])
-            worth = preference + self._sigma(visits, completed)
-            tree.simulate(simulation, np.where(eligible, worth, 2 * IMPOSSIBLE).argmax(1))
+            priority = preference + self._sigma(visits, completed)
+            tree.simulate(simulation, np.where(eligible, priority, 2 * IMPOSSIBLE).argmax(1))
         _, visits, completed = tree.searched(tree.origin)
         sigma = self._sigma(visits, completed)
         most_visited = legal & (visits == visits.max(1, keepdims=True))
@@ -171,18 +172,18 @@ class GumbelSearch(Generic[S]):
 
 
 class _Tree(Generic[S]):
-    """The trees of one batch: node 0 is the root, simulation ``i`` adds node ``i + 1``.
+    """The search trees of one batch. Node 0 is the root, and simulation ``i`` adds node ``i + 1``.
 
-    Node fields have the shape [batch, nodes, ...]. An edge is the flat index of a node's action, a node the
-    flat index of batch and node.
+    Node arrays have the shape [batch, nodes, ...]. A node is identified by its flat index over (batch, node), and an
+    edge by its flat index over (batch, node, action).
     """
 
     def __init__(self, search: GumbelSearch[S], root: S) -> None:
         game = search.game
         self.search = search
         self.game = game
-        found = search.evaluate(root)
-        batch, actions = found.logits.shape
+        evaluation = search.evaluate(root)
+        batch, actions = evaluation.logits.shape
         nodes = search.simulations + 1
         self.origin = np.arange(batch) * nodes
         self.states = root.take(np.arange(batch).repeat(nodes))
@@ -194,13 +195,14 @@ class _Tree(Generic[S]):
         self.visits = np.zeros((batch, nodes, actions), np.float32)
         self.totals = np.zeros((batch, nodes, actions), np.float32)
         self.children = np.full(batch * nodes * actions, -1)
-        # The next action inside the tree changes only where a simulation passed, so it is kept.
+        # Cache each node's next action, which changes only when a simulation passes through the node.
         self.chosen = np.zeros(batch * nodes, np.int64)
-        self._add(self.origin, found, root)
+        self._add(self.origin, evaluation, root)
 
     def searched(self, nodes: Array) -> tuple[Array, Array, Array]:
-        """Logits, visits and the mover's scores [nodes, actions], unvisited actions filled with the mixed value."""
-        # In the order of Fortran numpy sums over few actions for all nodes at once, several times as fast.
+        """Return the logits, visit counts and completed Q-values of the nodes, each of shape [nodes, actions]."""
+        # Fortran order lets numpy reduce over the short action axis for all nodes together, which is several times
+        # faster.
         logits, visits, totals = (
             np.asfortranarray(field.reshape(-1, self.game.actions).take(nodes, 0))
             for field in (self.logits, self.visits, self.totals)
@@ -208,70 +210,73 @@ class _Tree(Generic[S]):
         return logits, visits, _completed(logits, self.own.take(nodes), visits, totals)
 
     def simulate(self, simulation: int, action: Array) -> None:
-        """Walk from the root through ``action`` to a new or finished node and carry its scores back."""
+        """Descend from the root through ``action`` to a new or terminal node, and backpropagate its scores."""
         actions = self.game.actions
         done = self.done.reshape(-1)
-        walking = np.arange(len(action))
+        active_games = np.arange(len(action))
         edge = self.origin * actions + action
-        last = edge.copy()
-        edges, walkers = [edge], [walking]
+        last_edge = edge.copy()
+        edges, games_by_depth = [edge], [active_games]
         while True:
             node = self.children[edge]
-            further = np.flatnonzero((node >= 0) & ~done[node])
-            if not len(further):
+            descending = np.flatnonzero((node >= 0) & ~done[node])
+            if not len(descending):
                 break
-            node, walking = node[further], walking[further]
+            node, active_games = node[descending], active_games[descending]
             edge = node * actions + self.chosen[node]
-            last[walking] = edge
+            last_edge[active_games] = edge
             edges.append(edge)
-            walkers.append(walking)
-        leaf = self._expand(simulation, last)
-        # Within a walk every edge is another one, so plain indexed addition counts each once.
-        passed, walker = np.concatenate(edges), np.concatenate(walkers)
-        parents = passed // actions
+            games_by_depth.append(active_games)
+        leaf = self._expand(simulation, last_edge)
+        # No edge occurs twice on a path, so plain indexed addition is correct.
+        path_edges, path_games = np.concatenate(edges), np.concatenate(games_by_depth)
+        parents = path_edges // actions
         scores = self.scores.reshape(-1, self.game.players)
-        self.visits.reshape(-1)[passed] += 1
-        self.totals.reshape(-1)[passed] += scores[leaf[walker], self.mover.reshape(-1)[parents]]
-        # The root's next action is the halving's to choose.
+        self.visits.reshape(-1)[path_edges] += 1
+        self.totals.reshape(-1)[path_edges] += scores[leaf[path_games], self.mover.reshape(-1)[parents]]
+        # Skip the roots, whose next action is chosen by sequential halving.
         self._choose(parents[len(action) :])
 
     def _expand(self, simulation: int, edge: Array) -> Array:
-        """Return each game's leaf: the finished child already known, or the node added now."""
+        """Return each game's leaf node: an existing terminal child, or a newly added node."""
         leaf = self.children[edge]
-        fresh = np.flatnonzero(leaf < 0)
-        if len(fresh):
-            edge = edge[fresh]
-            new = self.origin[fresh] + simulation + 1
+        unexpanded = np.flatnonzero(leaf < 0)
+        if len(unexpanded):
+            edge = edge[unexpanded]
+            new_nodes = self.origin[unexpanded] + simulation + 1
             state = self.game.step(self.states.take(edge // self.game.actions), edge % self.game.actions)
-            found = self.search.evaluate(state)
-            self.states.put(new, state)
-            self._add(new, found, state)
-            self.done.reshape(-1)[new] = self.game.done(state)
-            self.children[edge] = leaf[fresh] = new
+            evaluation = self.search.evaluate(state)
+            self.states.put(new_nodes, state)
+            self._add(new_nodes, evaluation, state)
+            self.done.reshape(-1)[new_nodes] = self.game.done(state)
+            self.children[edge] = leaf[unexpanded] = new_nodes
         return leaf
 
-    def _add(self, nodes: Array, found: Evaluation, state: S) -> None:
-        """Keep what is believed about new nodes. Without visits the improved policy is the network's."""
+    def _add(self, nodes: Array, evaluation: Evaluation, state: S) -> None:
+        """Store the evaluation of new nodes. Until a node is visited, its improved policy is the network's policy."""
         mover = self.game.mover(state)
-        self.logits.reshape(-1, self.game.actions)[nodes] = found.logits
-        self.scores.reshape(-1, self.game.players)[nodes] = found.scores
+        self.logits.reshape(-1, self.game.actions)[nodes] = evaluation.logits
+        self.scores.reshape(-1, self.game.players)[nodes] = evaluation.scores
         self.mover.reshape(-1)[nodes] = mover
-        self.own.reshape(-1)[nodes] = found.scores[np.arange(len(mover)), mover]
-        self.chosen[nodes] = found.logits.argmax(1)
+        self.own.reshape(-1)[nodes] = evaluation.scores[np.arange(len(mover)), mover]
+        self.chosen[nodes] = evaluation.logits.argmax(1)
 
     def _choose(self, nodes: Array) -> None:
-        """Pick the next action below these nodes: the one furthest behind the improved policy."""
+        """Select each node's next action: the one whose share of visits is furthest below the improved policy."""
         logits, visits, completed = self.searched(nodes)
         improved = softmax(logits + self.search._sigma(visits, completed))
-        behind = improved - visits / (1 + visits.sum(1, keepdims=True))
-        self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, behind).argmax(1)
+        visit_deficit = improved - visits / (1 + visits.sum(1, keepdims=True))
+        self.chosen[nodes] = np.where(logits < IMPOSSIBLE / 2, IMPOSSIBLE, visit_deficit).argmax(1)
 
 
-def _completed(logits: Array, own: Array, visits: Array, totals: Array) -> Array:
-    """Searched scores where there are visits, elsewhere the paper's mixed value (appendix D, equation 33)."""
+def _completed(logits: Array, node_value: Array, visits: Array, totals: Array) -> Array:
+    """Return the completed Q-value of each action.
+
+    A visited action gets its mean score. Other actions get the mixed value (Danihelka et al., appendix D, equation 33).
+    """
     visited = visits > 0
-    searched = totals / np.maximum(visits, 1)
+    q_values = totals / np.maximum(visits, 1)
     weight = softmax(logits) * visited
-    mean = (weight * searched).sum(1, keepdims=True) / np.maximum(weight.sum(1, keepdims=True), 1e-12)
+    mean = (weight * q_values).sum(1, keepdims=True) / np.maximum(weight.sum(1, keepdims=True), 1e-12)
     count = visits.sum(1, keepdims=True)
-    return np.where(visited, searched, (own[:, None] + count * mean) / (1 + count))
+    return np.where(visited, q_values, (node_value[:, None] + count * mean) / (1 + count))

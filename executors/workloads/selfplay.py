@@ -1,4 +1,4 @@
-"""Play games against oneself: ``python -m executors.workloads.selfplay --config KEY --games N``."""
+"""Generate self-play games: ``python -m executors.workloads.selfplay --config KEY --games N``."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, NetSpec
 from executors.workloads.shards import Positions
 
 PLAY, OPENINGS, SEATS = 0, 1, 2
-#: play with several engines: one that is drawn for each game, or for each seat
+#: Modes with several engines: MIXED picks a random engine for each game, and DIVERSE picks one for each seat.
 MIXED, DIVERSE = "mixed", "diverse"
-SEARCH_SHARE = 0.1  # of each ply's search in what is learnt about the scores: the beliefs of about ten plies count
+SEARCH_SHARE = 0.1  # Weight of each ply's search estimate in the score target, which averages over about 10 plies.
 
 
 class Recorder:
-    """Keeps the plies of running games and turns finished games into positions."""
+    """Buffers the plies of games in progress and converts finished games into training positions."""
 
     def __init__(self, game: AnyGame, seed: int, count: int) -> None:
         self.game = game
@@ -51,15 +51,15 @@ class Recorder:
         self._finished = np.zeros(count, np.bool_)
 
     def add(self, state: State, decision: Decision, number: Array) -> None:
-        """Keep one ply of the games numbered ``number``."""
-        belief = np.full(len(number), np.nan) if decision.score is None else decision.score
+        """Record one ply for each game whose ID is in ``number``."""
+        search_score = np.full(len(number), np.nan) if decision.score is None else decision.score
         self._plies.append(
             (
                 self.game.observe(state),
                 decision.policy.astype(np.float16),
                 self.game.mover(state),
                 number,
-                belief.astype(np.float32),
+                search_score.astype(np.float32),
             )
         )
 
@@ -68,12 +68,16 @@ class Recorder:
         self._scores[number] = scores
 
     def drain(self) -> Positions:
-        """Take out the positions of all finished games, ordered by game, then ply."""
-        observation, policy, mover, number, belief = (np.concatenate(part) for part in zip(*self._plies, strict=True))
-        over = self._finished[number]
-        self._plies = [(observation[~over], policy[~over], mover[~over], number[~over], belief[~over])]
-        order = np.flatnonzero(over)[np.argsort(number[over], kind="stable")]
-        game = number[order]
+        """Remove and return the positions of all finished games, ordered by game and then by ply."""
+        observation, policy, mover, game_ids, search_score = (
+            np.concatenate(part) for part in zip(*self._plies, strict=True)
+        )
+        finished = self._finished[game_ids]
+        self._plies = [
+            (observation[~finished], policy[~finished], mover[~finished], game_ids[~finished], search_score[~finished])
+        ]
+        order = np.flatnonzero(finished)[np.argsort(game_ids[finished], kind="stable")]
+        game = game_ids[order]
         seats = (np.arange(self.game.players) + mover[order, None]) % self.game.players
         starts = np.flatnonzero(np.diff(game, prepend=-1))
         ply = np.arange(len(game)) - np.repeat(starts, np.diff(np.append(starts, len(game))))
@@ -82,7 +86,7 @@ class Recorder:
             observation[order],
             policy[order],
             score,
-            targets(score.astype(np.float32), belief[order], ply).astype(np.float16),
+            targets(score.astype(np.float32), search_score[order], ply).astype(np.float16),
             game,
             ply.astype(np.int32),
             np.full(len(game), self.seed, np.int64),
@@ -90,37 +94,39 @@ class Recorder:
 
 
 def targets(score: Array, belief: Array, ply: Array) -> Array:
-    """What to learn about the scores of each position [rows, players], the mover's first.
+    """Compute the score targets [rows, players] for training, starting with the player to move.
 
-    ``score`` is the outcome, ``belief`` [rows] what a search expected for the mover. Each ply takes SEARCH_SHARE from
-    its own search and the rest from the next ply, the last one from the outcome. So a blunder late in a game says less
-    about its beginning. The outcome alone is the target where nobody searched.
+    ``score`` is the game outcome, and ``belief`` [rows] is the search's estimate for the player to move. Each target
+    mixes SEARCH_SHARE of that estimate with the next ply's target, or with the outcome on the last ply. A late blunder
+    therefore has less effect on the targets of early positions. If a ply was not searched, its target is the outcome.
     """
-    found = score.copy()
-    last = np.append(ply[1:] == 0, True)
+    target = score.copy()
+    is_last_ply = np.append(ply[1:] == 0, True)
     for turn in range(int(ply.max(initial=-1)), -1, -1):
         rows = np.flatnonzero((ply == turn) & ~np.isnan(belief))
-        later = np.where(last[rows, None], score[rows], np.roll(found[(rows + 1) % len(found)], 1, 1))
-        own, others = belief[rows, None], later[:, 1:]
-        sums = others.sum(1, keepdims=True)
-        parts = np.where(sums > 0, others / np.maximum(sums, 1e-6), 1 / others.shape[1])
-        found[rows] = (1 - SEARCH_SHARE) * later + SEARCH_SHARE * np.concatenate([own, (1 - own) * parts], 1)
-    return found
+        next_target = np.where(is_last_ply[rows, None], score[rows], np.roll(target[(rows + 1) % len(target)], 1, 1))
+        mover_estimate, opponent_targets = belief[rows, None], next_target[:, 1:]
+        sums = opponent_targets.sum(1, keepdims=True)
+        opponent_shares = np.where(sums > 0, opponent_targets / np.maximum(sums, 1e-6), 1 / opponent_targets.shape[1])
+        target[rows] = (1 - SEARCH_SHARE) * next_target + SEARCH_SHARE * np.concatenate(
+            [mover_estimate, (1 - mover_estimate) * opponent_shares], 1
+        )
+    return target
 
 
 def beliefs(score: Array, target: Array, ply: Array) -> Array:
-    """What searches expected of each position [rows, players], the mover's part first: the inverse of `targets`.
+    """Recover the search estimates [rows, players], starting with the player to move, by inverting `targets`.
 
-    NaN where nobody searched.
+    Positions that were not searched get NaN.
     """
-    last = np.append(ply[1:] == 0, True)
-    later = np.where(last[:, None], score, np.roll(np.roll(target, -1, 0), 1, 1))
-    found = (target - (1 - SEARCH_SHARE) * later) / SEARCH_SHARE
-    return np.where((target == score).all(1, keepdims=True), np.nan, found)
+    is_last_ply = np.append(ply[1:] == 0, True)
+    next_target = np.where(is_last_ply[:, None], score, np.roll(np.roll(target, -1, 0), 1, 1))
+    estimates = (target - (1 - SEARCH_SHARE) * next_target) / SEARCH_SHARE
+    return np.where((target == score).all(1, keepdims=True), np.nan, estimates)
 
 
 class Seating:
-    """The engines of a job, and which of them plays each seat of each game: int64 [games, seats]."""
+    """The engines of a job. ``seats``, int64 [games, seats], is the index of the engine that plays each seat."""
 
     def __init__(self, game: AnyGame, engines: Sequence[Engine[State]], seats: Array | None = None) -> None:
         self.game = game
@@ -128,12 +134,14 @@ class Seating:
         self.seats = seats
 
     def decide(self, state: State, number: Array) -> Decision:
-        """Play one ply of the games numbered ``number``."""
+        """Choose an action for each game whose ID is in ``number``."""
         if self.seats is None:
             return self.engines[0].decide(state)
-        who = self.seats[number, self.game.mover(state)]
-        rows = [np.flatnonzero(who == one) for one in np.unique(who)]
-        return Decision.joined(rows, [self.engines[who[own[0]]].decide(state.take(own)) for own in rows])
+        engine_ids = self.seats[number, self.game.mover(state)]
+        rows = [np.flatnonzero(engine_ids == engine_id) for engine_id in np.unique(engine_ids)]
+        return Decision.joined(
+            rows, [self.engines[engine_ids[engine_rows[0]]].decide(state.take(engine_rows)) for engine_rows in rows]
+        )
 
 
 def play(
@@ -146,76 +154,91 @@ def play(
     generator: np.random.Generator,
     stop: StopSignal,
 ) -> Iterator[int]:
-    """Play games 0 .. count - 1, ``batch`` at a time, and yield the number finished after each ply.
+    """Play games 0 to count - 1, ``batch`` at a time, and yield the number of finished games after each ply.
 
-    Each game begins with 0 to ``opening_plies`` random plies, drawn evenly and not recorded; one that they end
-    begins again. A finished game makes room for the next in the queue. Ends early when ``stop`` is requested.
+    Each game starts with a uniformly chosen number of random plies, from 0 to ``opening_plies``, which are not
+    recorded. A game that ends during these plies is restarted. When a game finishes, the next game takes its slot in
+    the batch. Returns early if ``stop`` is requested.
     """
     size = min(batch, count)
     state = game.start(size)
-    number = np.arange(size)
-    opening = generator.integers(opening_plies + 1, size=count)
+    game_ids = np.arange(size)
+    opening_lengths = generator.integers(opening_plies + 1, size=count)
     plies = np.zeros(count, np.int64)
     queued, finished = size, 0
-    while len(number) and not stop.requested:
+    while len(game_ids) and not stop.requested:
         action = sample(game.legal(state), generator)
-        opened = np.flatnonzero(plies[number] >= opening[number])
-        if len(opened):
-            asked = state.take(opened)
-            decision = seating.decide(asked, number[opened])
-            action[opened] = decision.action
-            recorder.add(asked, decision, number[opened])
+        past_opening = np.flatnonzero(plies[game_ids] >= opening_lengths[game_ids])
+        if len(past_opening):
+            engine_positions = state.take(past_opening)
+            decision = seating.decide(engine_positions, game_ids[past_opening])
+            action[past_opening] = decision.action
+            recorder.add(engine_positions, decision, game_ids[past_opening])
         state = game.step(state, action)
-        plies[number] += 1
-        again = np.flatnonzero(game.done(state) & (plies[number] <= opening[number]))
-        if len(again):
-            state.put(again, game.start(len(again)))
-            plies[number[again]] = 0
-            opening[number[again]] = generator.integers(opening_plies + 1, size=len(again))
-        over = game.done(state)
-        if over.any():
-            places = np.flatnonzero(over)
-            recorder.finish(number[over], game.scores(state.take(over)))
-            finished += len(places)
-            filled = places[: max(0, count - queued)]
-            number[filled] = np.arange(queued, queued + len(filled))
-            state.put(filled, game.start(len(filled)))
-            queued += len(filled)
-            going_on = np.ones_like(over)
-            going_on[places[len(filled) :]] = False
-            number, state = number[going_on], state.take(going_on)
+        plies[game_ids] += 1
+        restart_slots = np.flatnonzero(game.done(state) & (plies[game_ids] <= opening_lengths[game_ids]))
+        if len(restart_slots):
+            state.put(restart_slots, game.start(len(restart_slots)))
+            plies[game_ids[restart_slots]] = 0
+            opening_lengths[game_ids[restart_slots]] = generator.integers(opening_plies + 1, size=len(restart_slots))
+        is_over = game.done(state)
+        if is_over.any():
+            free_slots = np.flatnonzero(is_over)
+            recorder.finish(game_ids[is_over], game.scores(state.take(is_over)))
+            finished += len(free_slots)
+            refilled_slots = free_slots[: max(0, count - queued)]
+            game_ids[refilled_slots] = np.arange(queued, queued + len(refilled_slots))
+            state.put(refilled_slots, game.start(len(refilled_slots)))
+            queued += len(refilled_slots)
+            active = np.ones_like(is_over)
+            active[free_slots[len(refilled_slots) :]] = False
+            game_ids, state = game_ids[active], state.take(active)
         yield finished
 
 
 def parser() -> Arguments:
-    """The arguments of this program."""
-    found = Arguments("selfplay", "Play games against oneself and write them as training data.")
-    found.add_argument("--config", required=True, help="such as connect4_2p")
-    found.add_argument("--games", type=whole(1, 1_000_000), default=256)
-    found.add_argument(
+    """Build the command-line parser for the self-play workload."""
+    arg_parser = Arguments("selfplay", "Generate self-play games and write them as training data.")
+    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_argument("--games", type=whole(1, 1_000_000), default=256)
+    arg_parser.add_argument(
         "--engine",
         choices=(*NAMES, MIXED, DIVERSE),
-        help="default: gumbel-mcts with a model, else random; mixed draws one for each game, diverse for each seat",
+        help="engine that plays the games (default: gumbel-mcts with --model, otherwise random); "
+        "mixed picks a random engine for each game, and diverse picks one for each seat",
     )
-    found.add_argument("--model", type=Path, help="default: the untrained network of the seed")
-    found.add_argument("--weights", default="", help="of the heuristic: a file; default: its own")
-    found.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32, help="without --model")
-    found.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1, help="without --model")
-    found.add_argument("--batch", type=whole(1, 8192), default=64, help="games in play at a time")
-    found.add_argument("--opening-plies", type=whole(0, 64), default=4, help="most random plies at the start")
-    found.add_argument("--shard-games", type=whole(1), default=1024, help="least games in a full shard")
-    players.add_engine_arguments(found, simulations=32, temperature=1.0)
-    return found
+    arg_parser.add_argument("--model", type=Path, help="model file (default: an untrained network created from --seed)")
+    arg_parser.add_argument(
+        "--weights", default="", help="weights file for the heuristic engine (default: built-in weights)"
+    )
+    arg_parser.add_argument(
+        "--channels", type=whole(1, MAX_CHANNELS), default=32, help="network width; ignored with --model"
+    )
+    arg_parser.add_argument(
+        "--blocks", type=whole(0, MAX_BLOCKS), default=1, help="number of residual blocks; ignored with --model"
+    )
+    arg_parser.add_argument("--batch", type=whole(1, 8192), default=64, help="number of games played concurrently")
+    arg_parser.add_argument(
+        "--opening-plies", type=whole(0, 64), default=4, help="maximum number of random opening plies"
+    )
+    arg_parser.add_argument(
+        "--shard-games", type=whole(1), default=1024, help="minimum number of games in each shard except the last"
+    )
+    players.add_engine_arguments(arg_parser, simulations=32, temperature=1.0)
+    return arg_parser
 
 
 def seat(name: str, game: AnyGame, model: Path | NetSpec, chosen: argparse.Namespace) -> Seating:
-    """The players of a job: one engine, or several that are drawn for each game or seat."""
-    draws = players.generator(chosen.seed, PLAY)
+    """Create the engines for a job. In the mixed and diverse modes, assign them randomly to games or seats."""
+    generator = players.generator(chosen.seed, PLAY)
     names = NAMES if name in (MIXED, DIVERSE) else (name,)
     weights = players.read_weights(chosen.weights) if chosen.weights else Weights()
     if weights is None:
-        raise WorkloadError(f"The file {chosen.weights} has no weights of a heuristic.")
-    engines = [players.engine(one, game, model, draws, chosen, explore=True, weights=weights) for one in names]
+        raise WorkloadError(f"The file {chosen.weights} does not contain heuristic weights.")
+    engines = [
+        players.engine(engine_name, game, model, generator, chosen, explore=True, weights=weights)
+        for engine_name in names
+    ]
     if len(engines) == 1:
         return Seating(game, engines)
     seats = players.generator(chosen.seed, SEATS).integers(len(names), size=(chosen.games, game.players))
@@ -223,51 +246,51 @@ def seat(name: str, game: AnyGame, model: Path | NetSpec, chosen: argparse.Names
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
-    """Write shards and their manifest; on SIGTERM those of the games finished so far."""
-    chosen = parser().parse_args(arguments)
-    game = games.load(chosen.config)
-    name = chosen.engine or ("gumbel-mcts" if chosen.model else "random")
-    model = chosen.model or NetSpec(game.key, chosen.channels, chosen.blocks)
-    seating = seat(name, game, model, chosen)
-    job = Job.open(chosen.job_dir)
-    for old in job.out.glob("games-*.npz"):
-        old.unlink()
-    job.total = {"games": chosen.games}
+    """Play the games and write the shards and their manifest. On SIGTERM, write the games finished so far."""
+    args = parser().parse_args(arguments)
+    game = games.load(args.config)
+    name = args.engine or ("gumbel-mcts" if args.model else "random")
+    model = args.model or NetSpec(game.key, args.channels, args.blocks)
+    seating = seat(name, game, model, args)
+    job = Job.open(args.job_dir)
+    for stale_shard in job.out.glob("games-*.npz"):
+        stale_shard.unlink()
+    job.total = {"games": args.games}
     job.progress({"games": 0, "positions": 0}, force=True)
-    recorder = Recorder(game, chosen.seed, chosen.games)
+    recorder = Recorder(game, args.seed, args.games)
     outputs: list[dict[str, object]] = []
     written = positions = finished = 0
 
     def flush() -> None:
         nonlocal written, positions
-        drained = recorder.drain()
+        shard_positions = recorder.drain()
         count = finished - written
         path = f"games-{len(outputs):05d}.npz"
-        shards.write(job.out / path, game.key, drained)
-        counts = {"games": count, "positions": len(drained)}
+        shards.write(job.out / path, game.key, shard_positions)
+        counts = {"games": count, "positions": len(shard_positions)}
         outputs.append({"path": path, "kind": "games", "counts": counts})
-        written, positions = finished, positions + len(drained)
+        written, positions = finished, positions + len(shard_positions)
 
-    began = time.monotonic()
-    openings = players.generator(chosen.seed, OPENINGS)
-    for finished in play(game, seating, recorder, chosen.games, chosen.batch, chosen.opening_plies, openings, stop):
-        if finished - written >= chosen.shard_games:
+    start_time = time.monotonic()
+    openings = players.generator(args.seed, OPENINGS)
+    for finished in play(game, seating, recorder, args.games, args.batch, args.opening_plies, openings, stop):
+        if finished - written >= args.shard_games:
             flush()
         job.progress({"games": finished, "positions": positions})
     if finished > written:
         flush()
     if not outputs:
-        raise WorkloadError("Selfplay was stopped before its first game ended; there is nothing to keep.")
+        raise WorkloadError("Self-play was stopped before any game finished, so it has no output.")
     counts = {"games": finished, "positions": positions}
     metrics = {
-        "games_per_second": f"{finished / (time.monotonic() - began):.2f}",
+        "games_per_second": f"{finished / (time.monotonic() - start_time):.2f}",
         "positions_per_game": f"{positions / finished:.1f}",
-        "device": players.device_name(seating.engines, chosen.device),
+        "device": players.device_name(seating.engines, args.device),
     }
-    manifest = {"config": game.key, "engine": name, "seed": chosen.seed, "counts": counts, "shards": outputs}
+    manifest = {"config": game.key, "engine": name, "seed": args.seed, "counts": counts, "shards": outputs}
     write_atomically(job.out / "manifest.json", json.dumps(manifest, indent=1).encode())
     job.progress(counts, metrics, force=True)
-    stopped = {"stopped": True} if finished < chosen.games else {}
+    stopped = {"stopped": True} if finished < args.games else {}
     job.finish({"counts": counts, "metrics": metrics, "outputs": outputs, **stopped})
     return EXIT_OK
 

@@ -1,4 +1,4 @@
-"""Train a network on selfplay data: ``python -m executors.workloads.training --config KEY --data SHARD``."""
+"""Train a network on self-play data: ``python -m executors.workloads.training --config KEY --data SHARD``."""
 
 from __future__ import annotations
 
@@ -35,20 +35,22 @@ from executors.workloads.nn.modelfile import MAX_BLOCKS, MAX_CHANNELS, SCORE_HID
 from executors.workloads.nn.optimizer import Optimizer
 
 CHECKPOINT = "training.pt"
-#: a checkpoint of another one, such as an earlier release's, is not continued
+#: A checkpoint written with a different optimizer, for example by an earlier release, is not resumed.
 OPTIMIZER = "muon"
 GRADIENT_CLIP = 4.0
 MAX_SHARDS = 1_000_000
 VALIDATION_CHUNK = 1024
-LAST_RATE = 0.1  # of the learning rate, at the end of the cosine
-WARM_UP = 0.05  # of the steps; the first ones of AdamW move every weight by the whole rate, whatever the gradient
-REVIVE_EVERY = 20  # steps, while the rate is high enough to kill a unit
-REVIVED_BY = 256  # positions that show which units are dead
-EXAMINED = 1024  # positions on which the net's condition is judged in the end
+LAST_RATE = 0.1  # Fraction of the learning rate that remains at the end of the cosine schedule.
+# Fraction of the steps used for warm-up. AdamW's first steps move every weight by the full learning rate, regardless of
+# the gradient.
+WARM_UP = 0.05
+REVIVE_EVERY = 20  # Steps between resets of dead units, while the learning rate is high enough to kill units.
+REVIVED_BY = 256  # Number of positions sampled to detect dead units.
+EXAMINED = 1024  # Number of positions used to compute diagnostics after training.
 
 
 class Trainer:
-    """A network, its optimiser, and where in the schedule they are."""
+    """Holds a network, its optimizer and the current step of the learning rate schedule."""
 
     def __init__(self, network: net.Net, window: Window, chosen: argparse.Namespace, steps: int) -> None:
         self.network = network
@@ -61,22 +63,22 @@ class Trainer:
         self.recent = torch.zeros(2)
 
     def advance(self) -> None:
-        """Do one step: gradient of the policy's and the scores' cross entropy on one batch."""
+        """Run one optimizer step on one batch, minimizing the cross-entropy of the policy and the scores."""
         batch = self.window.batch(self.chosen.seed, self.step, self.chosen.batch_size)
         if self.step % REVIVE_EVERY == 0 and self.step <= self.steps * 3 // 4:
-            seen = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
-            net.revive(self.network, seen, self.chosen.seed + self.step)
+            sample = self.window.sample(self.chosen.seed, self.step, REVIVED_BY)
+            net.revive(self.network, sample, self.chosen.seed + self.step)
         policy_loss, value_loss = losses(self.network, *batch)
         torch.autograd.backward(policy_loss + self.chosen.value_weight * value_loss)
-        done = self.step / self.steps
-        rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * done)) / 2
+        progress = self.step / self.steps
+        rate = LAST_RATE + (1 - LAST_RATE) * (1 + math.cos(math.pi * progress)) / 2
         rate *= min(1.0, (self.step + 1) / (WARM_UP * self.steps))
         self.optimizer.step(self.chosen.learning_rate * rate, GRADIENT_CLIP)
-        found = torch.stack([policy_loss.detach(), value_loss.detach()]).cpu()
-        self.recent = found if self.step == 0 else 0.9 * self.recent + 0.1 * found
-        if not bool(torch.isfinite(found).all()):
+        step_losses = torch.stack([policy_loss.detach(), value_loss.detach()]).cpu()
+        self.recent = step_losses if self.step == 0 else 0.9 * self.recent + 0.1 * step_losses
+        if not bool(torch.isfinite(step_losses).all()):
             raise WorkloadError(
-                f"The loss became {found.tolist()} at step {self.step}; lower --learning-rate and train again."
+                f"The loss became {step_losses.tolist()} at step {self.step}; lower --learning-rate and train again."
             )
         self.step += 1
         self.samples += len(batch[0])
@@ -87,7 +89,7 @@ class Trainer:
 
     @property
     def metrics(self) -> dict[str, str]:
-        """The losses lately; none before the first step."""
+        """Moving averages of the losses. Empty before the first step."""
         if not self.step:
             return {}
         policy_loss, value_loss = self.recent.tolist()
@@ -98,7 +100,7 @@ class Trainer:
         }
 
     def checkpoint(self, path: Path, purpose: str) -> None:
-        """Write everything needed to go on; ``purpose`` names the arguments it is good for."""
+        """Save the state needed to resume training. ``purpose`` is a fingerprint of the arguments and inputs."""
         buffer = io.BytesIO()
         state = {
             "purpose": purpose,
@@ -119,14 +121,14 @@ class Trainer:
 
 
 def losses(network: net.Net, observation: Tensor, policy: Tensor, score: Tensor) -> tuple[Tensor, Tensor]:
-    """Mean cross entropies of policy and scores over the batch, in nats."""
+    """Return the batch's mean cross-entropy losses for the policy and the scores, in nats."""
     logits, log_scores = network(observation)
     log_policy = torch.log_softmax(logits, 1)
     return -(policy * log_policy).sum(1).mean(), -(score * log_scores).sum(1).mean()
 
 
 def validate(network: net.Net, window: Window) -> dict[str, str]:
-    """Losses on the games held back, beside those of the best constant guess; no entry when there are none."""
+    """Return the validation losses of the network and of a constant baseline. Empty without validation data."""
     rows = len(window.validation[0])
     if rows == 0:
         return {}
@@ -134,18 +136,18 @@ def validate(network: net.Net, window: Window) -> dict[str, str]:
     network.eval()
     with torch.inference_mode():
         for start in range(0, rows, VALIDATION_CHUNK):
-            part = [tensor[start : start + VALIDATION_CHUNK].to(window.device) for tensor in window.validation]
-            sums += torch.stack(losses(network, part[0], part[1], part[2])).cpu() * len(part[0])
-    found = {}
+            chunk = [tensor[start : start + VALIDATION_CHUNK].to(window.device) for tensor in window.validation]
+            sums += torch.stack(losses(network, chunk[0], chunk[1], chunk[2])).cpu() * len(chunk[0])
+    metrics = {}
     for number, (name, loss) in enumerate(zip(("policy", "value"), (sums / rows).tolist(), strict=True), start=1):
-        guess = window.training[number].mean(0).clamp(min=1e-6).log()
-        found[f"validation_{name}_loss"] = f"{loss:.4f}"
-        found[f"constant_{name}_loss"] = f"{float(-(window.validation[number] * guess).sum(1).mean()):.4f}"
-    return found
+        baseline = window.training[number].mean(0).clamp(min=1e-6).log()
+        metrics[f"validation_{name}_loss"] = f"{loss:.4f}"
+        metrics[f"constant_{name}_loss"] = f"{float(-(window.validation[number] * baseline).sum(1).mean()):.4f}"
+    return metrics
 
 
 def condition(network: net.Net, window: Window) -> dict[str, str]:
-    """What a loss does not tell: how many units of the score head are dead, and how undecided the policy is."""
+    """Return diagnostics that the loss does not show: dead units in the score head, and the policy entropy."""
     observation = window.training[0][:EXAMINED].to(window.device)
     network.eval()
     with torch.inference_mode():
@@ -157,81 +159,92 @@ def condition(network: net.Net, window: Window) -> dict[str, str]:
 
 
 def parser() -> Arguments:
-    """The arguments of this program."""
-    found = Arguments("training", "Train a network on selfplay data.")
-    found.add_argument("--config", required=True, help="such as connect4_2p")
-    found.add_argument("--data", type=Path, action="append", default=[], help="a shard; may be repeated")
-    found.add_argument("--data-list", type=Path, help="a file with the path of one shard a line")
-    found.add_argument("--init", type=Path, help="the model to continue from; default: untrained")
-    found.add_argument("--channels", type=whole(1, MAX_CHANNELS), default=32, help="without --init")
-    found.add_argument("--blocks", type=whole(0, MAX_BLOCKS), default=1, help="without --init")
-    amount = found.add_mutually_exclusive_group()
-    amount.add_argument("--steps", type=whole(1, 100_000_000))
-    amount.add_argument("--epochs", type=whole(1, 100_000), help="default: 2 epochs")
-    found.add_argument("--batch-size", type=whole(1, 65536), default=256)
-    found.add_argument("--learning-rate", type=real(1e-8, 1), default=2e-3)
-    # A game says one thing about all its positions: with less decay or more weight the scores are learnt by heart.
-    found.add_argument("--weight-decay", type=real(0, 1), default=0.2)
-    found.add_argument("--value-weight", type=real(0, 100), default=0.5)
-    found.add_argument("--policy-temperature", type=real(1, 100), default=1.0, help="above 1: learn softer policies")
-    found.add_argument("--validation-share", type=real(0, 0.9), default=0.05)
-    found.add_argument("--checkpoint-steps", type=whole(1), default=500)
-    return found
+    """Build the command-line parser for the training workload."""
+    arg_parser = Arguments("training", "Train a network on self-play data.")
+    arg_parser.add_argument("--config", required=True, help="game config, such as connect4_2p")
+    arg_parser.add_argument(
+        "--data", type=Path, action="append", default=[], help="self-play shard file; may be repeated"
+    )
+    arg_parser.add_argument("--data-list", type=Path, help="file that lists one shard path per line")
+    arg_parser.add_argument(
+        "--init", type=Path, help="model file to continue training from (default: an untrained network)"
+    )
+    arg_parser.add_argument(
+        "--channels", type=whole(1, MAX_CHANNELS), default=32, help="network width; ignored with --init"
+    )
+    arg_parser.add_argument(
+        "--blocks", type=whole(0, MAX_BLOCKS), default=1, help="number of residual blocks; ignored with --init"
+    )
+    duration_group = arg_parser.add_mutually_exclusive_group()
+    duration_group.add_argument("--steps", type=whole(1, 100_000_000))
+    duration_group.add_argument("--epochs", type=whole(1, 100_000), help="number of passes over the data (default: 2)")
+    arg_parser.add_argument("--batch-size", type=whole(1, 65536), default=256)
+    arg_parser.add_argument("--learning-rate", type=real(1e-8, 1), default=2e-3)
+    # All positions of a game share one outcome, so the score head overfits with less weight decay or a higher value
+    # weight.
+    arg_parser.add_argument("--weight-decay", type=real(0, 1), default=0.2)
+    arg_parser.add_argument("--value-weight", type=real(0, 100), default=0.5)
+    arg_parser.add_argument(
+        "--policy-temperature", type=real(1, 100), default=1.0, help="values above 1 soften the policy targets"
+    )
+    arg_parser.add_argument("--validation-share", type=real(0, 0.9), default=0.05)
+    arg_parser.add_argument("--checkpoint-steps", type=whole(1), default=500)
+    return arg_parser
 
 
 def main(arguments: Sequence[str], stop: StopSignal) -> int:
-    """Write ``out/model.pt``; on SIGTERM a checkpoint, from which the next attempt goes on exactly."""
-    words = parser()
-    chosen = words.parse_args(arguments)
-    paths = [*chosen.data, *(_listed(chosen.data_list) if chosen.data_list else [])]
+    """Train and write ``out/model.pt``. On SIGTERM, write a checkpoint from which the next attempt resumes exactly."""
+    arg_parser = parser()
+    args = arg_parser.parse_args(arguments)
+    paths = [*args.data, *(_listed(args.data_list) if args.data_list else [])]
     if not 0 < len(paths) <= MAX_SHARDS:
-        words.error(f"{len(paths)} data files are given; 1 to {MAX_SHARDS} are possible")
-    selected = devices.select(chosen.device)
-    device = net.prepare(chosen.threads, selected.kind)
-    game = games.load(chosen.config)
-    if chosen.init:
-        network, before = net.load(chosen.init, game)
+        arg_parser.error(f"expected 1 to {MAX_SHARDS} data files, got {len(paths)}")
+    selected_device = devices.select(args.device)
+    device = net.prepare(args.threads, selected_device.kind)
+    game = games.load(args.config)
+    if args.init:
+        network, previous_steps = net.load(args.init, game)
     else:
-        spec = NetSpec(game.key, chosen.channels, chosen.blocks)
-        network, before = net.untrained(game, spec, chosen.seed), 0
-    window = Window.load(game, paths, chosen.validation_share, device, chosen.policy_temperature)
-    steps = chosen.steps or (chosen.epochs or 2) * window.steps_per_epoch(chosen.batch_size)
-    trainer = Trainer(network.to(device).train(), window, chosen, steps)
-    job = Job.open(chosen.job_dir)
-    job.total = {"steps": steps, "samples": steps * min(chosen.batch_size, len(window))}
-    saved = job.checkpoint / CHECKPOINT
-    purpose = _purpose(chosen, net.encode(network, before), len(window))
-    if saved.exists():
-        state = _checkpoint(saved)
-        # A checkpoint of other arguments or data would give a model that nobody asked for.
-        if state.get("purpose") == purpose:
+        spec = NetSpec(game.key, args.channels, args.blocks)
+        network, previous_steps = net.untrained(game, spec, args.seed), 0
+    window = Window.load(game, paths, args.validation_share, device, args.policy_temperature)
+    steps = args.steps or (args.epochs or 2) * window.steps_per_epoch(args.batch_size)
+    trainer = Trainer(network.to(device).train(), window, args, steps)
+    job = Job.open(args.job_dir)
+    job.total = {"steps": steps, "samples": steps * min(args.batch_size, len(window))}
+    checkpoint_path = job.checkpoint / CHECKPOINT
+    fingerprint = _purpose(args, net.encode(network, previous_steps), len(window))
+    if checkpoint_path.exists():
+        state = _checkpoint(checkpoint_path)
+        # Resuming a checkpoint made with different arguments or data would produce the wrong model.
+        if state.get("purpose") == fingerprint:
             trainer.resume(state)
     job.progress(trainer.counts, trainer.metrics, force=True)
     while trainer.step < steps:
         if stop.requested:
-            trainer.checkpoint(saved, purpose)
+            trainer.checkpoint(checkpoint_path, fingerprint)
             job.progress(trainer.counts, trainer.metrics, force=True)
             return EXIT_STOPPED
         trainer.advance()
         job.progress(trainer.counts, trainer.metrics)
-        if trainer.step % chosen.checkpoint_steps == 0:
-            trainer.checkpoint(saved, purpose)
-    net.save(job.out / "model.pt", network, before + steps)
+        if trainer.step % args.checkpoint_steps == 0:
+            trainer.checkpoint(checkpoint_path, fingerprint)
+    net.save(job.out / "model.pt", network, previous_steps + steps)
     metrics = {
         **trainer.metrics,
         **validate(network, window),
         **condition(network, window),
         "positions": str(len(window)),
-        "device": selected.name,
+        "device": selected_device.name,
     }
     job.progress(trainer.counts, metrics, force=True)
-    output = {"path": "model.pt", "kind": "model", "counts": {"steps": before + steps}}
+    output = {"path": "model.pt", "kind": "model", "counts": {"steps": previous_steps + steps}}
     job.finish({"counts": trainer.counts, "metrics": metrics, "outputs": [output]})
     return EXIT_OK
 
 
 def _checkpoint(path: Path) -> dict[str, Any]:
-    """What `Trainer.checkpoint` wrote; a file that cannot be read is as good as none."""
+    """Load a file written by `Trainer.checkpoint`. Return an empty dict if the file is unreadable."""
     try:
         content = torch.load(path, map_location="cpu", weights_only=True)
     except (pickle.UnpicklingError, OSError, RuntimeError, EOFError, ValueError, KeyError):
@@ -239,10 +252,10 @@ def _checkpoint(path: Path) -> dict[str, Any]:
     return content if isinstance(content, dict) else {}
 
 
-def _purpose(chosen: argparse.Namespace, beginning: bytes, rows: int) -> str:
-    where = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init"}
-    words = {name: str(value) for name, value in sorted(vars(chosen).items()) if name not in where}
-    return hashlib.sha256(json.dumps([OPTIMIZER, words, rows]).encode() + beginning).hexdigest()
+def _purpose(args: argparse.Namespace, initial_model: bytes, rows: int) -> str:
+    ignored_arguments = {"job_dir", "threads", "device", "checkpoint_steps", "data", "data_list", "init"}
+    settings = {name: str(value) for name, value in sorted(vars(args).items()) if name not in ignored_arguments}
+    return hashlib.sha256(json.dumps([OPTIMIZER, settings, rows]).encode() + initial_model).hexdigest()
 
 
 def _listed(path: Path) -> list[Path]:

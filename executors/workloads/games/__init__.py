@@ -8,8 +8,8 @@ from executors.workloads.games.dropk import DropK
 
 
 def load(key: str) -> DropK:
-    """Return the game of a config key such as ``hex8_3p``; raises WorkloadError for an unknown key."""
+    """Return the game for a config key such as ``hex8_3p``. Raises WorkloadError if the key is unknown."""
     config = CONFIGS.get(key)
     if config is None:
-        raise WorkloadError(f"There is no config {key!r}; the known ones are {', '.join(CONFIGS)}.")
+        raise WorkloadError(f"Unknown game config {key!r}; expected one of: {', '.join(CONFIGS)}.")
     return DropK(key, board(config.board), config.k, config.players)

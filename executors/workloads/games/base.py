@@ -1,4 +1,4 @@
-"""What a game is to the rest of the workloads: a batch of positions held in arrays, and nothing else."""
+"""The game interface used by the workloads, which operates on batches of positions stored in arrays."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ class State:
     """A batch of positions; every field of a subclass is an array whose first axis is the batch."""
 
     def take(self, index: Array) -> Self:
-        """Copy the positions that ``index`` names: int64 positions, or a bool mask of the batch."""
+        """Copy the positions selected by ``index``, which holds int64 indices or a boolean mask over the batch."""
         rows = np.flatnonzero(index) if index.dtype == np.bool_ else index
         return type(self)(*(getattr(self, name).take(rows, 0) for name in self.__dataclass_fields__))
 
     def put(self, index: Array, other: Self) -> None:
-        """Overwrite the positions at ``index`` (int64, no duplicates) by those of ``other``, in place."""
+        """Overwrite the positions at ``index`` (int64, no duplicates) in place with the positions of ``other``."""
         for name in self.__dataclass_fields__:
             getattr(self, name)[index] = getattr(other, name)
 
@@ -34,9 +34,9 @@ class State:
 
 @dataclass(frozen=True, slots=True)
 class Symmetry:
-    """One way of looking at the same game: ``new[i] = old[cells[i]]`` and ``new[a] = old[actions[a]]``.
+    """A board symmetry, as permutations: ``new[i] = old[cells[i]]`` and ``new[a] = old[actions[a]]``.
 
-    ``cells`` is int64 [height * width] over the flattened observation, ``actions`` is int64 [actions].
+    ``cells`` is int64 [height * width] and indexes the flattened observation. ``actions`` is int64 [actions].
     """
 
     cells: Array
@@ -47,12 +47,11 @@ S = TypeVar("S", bound=State)
 
 
 class Game(Protocol[S]):
-    """The rules of one game for a whole batch of positions.
+    """The rules of a game, applied to a batch of positions at a time.
 
-    An observation is int8 [batch, height, width] of codes: -1 for a place that does not exist, otherwise
-    0 <= code < ``codes``. Its last axis is as long as the list of actions: action ``a`` belongs to column
-    ``a``.
-    Seats are numbered from 0 in the order of play.
+    An observation is an int8 array [batch, height, width] of cell codes. The code is -1 for a cell outside the board,
+    and otherwise 0 <= code < ``codes``. The width equals the number of actions, and action ``a`` corresponds to column
+    ``a``. Seats are numbered from 0 in turn order.
     """
 
     @property
@@ -77,64 +76,66 @@ class Game(Protocol[S]):
 
     @property
     def longest(self) -> int:
-        """No game has more plies than this."""
+        """The maximum number of plies in a game."""
         ...
 
     @property
     def preference(self) -> Array:
-        """Float [actions]: how attractive an action is before anybody looks at the position."""
+        """The prior preference for each action, float [actions], which does not depend on the position."""
         ...
 
     @property
     def symmetries(self) -> tuple[Symmetry, ...]:
-        """The symmetries besides the identity."""
+        """The board's symmetries, excluding the identity."""
         ...
 
     @property
     def winning_lines(self) -> Array:
-        """Int64 [lines, cells of a line]: where a seat can win, as places in the flattened observation."""
+        """The lines that win the game, as int64 [lines, cells per line] indices into the flattened observation."""
         ...
 
     def start(self, count: int) -> S:
-        """Return ``count`` games before their first ply."""
+        """Return a batch of ``count`` initial positions."""
         ...
 
     def legal(self, state: S) -> Array:
-        """Bool [batch, actions]; all false where the game is over."""
+        """Return the mask of legal actions, bool [batch, actions]. A finished game has no legal actions."""
         ...
 
     def winning(self, state: S) -> Array:
-        """Bool [batch, actions]: the legal actions that win the game for the mover at once."""
+        """Return the mask of legal actions that win immediately for the player to move, bool [batch, actions]."""
         ...
 
     def lines(self, state: S) -> tuple[Array, Array]:
-        """Float [batch, actions] each: how far the mover's lines through the place of an action have come, and those of
-        the others. Lines that cannot be completed any more do not count.
+        """Measure how complete the lines through each action's target cell are.
+
+        Returns two float arrays [batch, actions]: one for the player to move and one for the opponents. Lines that can
+        no longer be completed are ignored.
         """
         ...
 
     def step(self, state: S, action: Array) -> S:
-        """Play int64 [batch] actions, legal where the game goes on; a finished game stays as it is."""
+        """Apply one legal action per game, int64 [batch]. Finished games ignore their action."""
         ...
 
     def observe(self, state: S) -> Array:
-        """Int8 [batch, height, width] from the side of the mover."""
+        """Return observations, int8 [batch, height, width], from the perspective of the player to move."""
         ...
 
     def identity(self, state: S) -> Array:
-        """Uint64 [batch]: equal for equal positions, different for others but for one chance in 2**64."""
+        """Return a hash of each position, uint64 [batch]. Different positions collide with probability 2**-64."""
         ...
 
     def mover(self, state: S) -> Array:
-        """Int64 [batch]: the seat whose turn it is."""
+        """Return the seat of the player to move, int64 [batch]."""
         ...
 
     def done(self, state: S) -> Array:
-        """Bool [batch]."""
+        """Return whether each game is over, bool [batch]."""
         ...
 
     def scores(self, state: S) -> Array:
-        """Float32 [batch, players] by seat, each row summing to one; meaningful where the game is over."""
+        """Return the scores by seat, float32 [batch, players]. Rows sum to 1 and are valid only for finished games."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""The boards of the drop-k family as plain integers, and the list of config keys."""
+"""Board geometry and game configs for the drop-k games (generalized Connect Four)."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ OFF_BOARD = -1
 class Board:
     """A board of columns inside a rectangle of ``height`` rows and ``width`` columns.
 
-    A cell is the number ``row * width + column``. ``columns[c]`` lists the cells of a column from its floor
-    up. ``directions`` are the (row, column) steps along which a line may run, one of each opposite pair.
+    A cell is identified by the index ``row * width + column``. ``columns[c]`` lists the cells of a column from bottom
+    to top. ``directions`` holds the (row, column) steps along which a line may run, omitting their opposites.
     """
 
     height: int
@@ -25,41 +25,41 @@ class Board:
         return sum(len(column) for column in self.columns)
 
     def windows(self, k: int) -> dict[int, list[list[int]]]:
-        """For each cell and direction the ``2k - 1`` cells centred on it, OFF_BOARD where there is none."""
-        inside = {cell for column in self.columns for cell in column}
+        """Return the ``2k - 1`` cells centered on each cell in each direction, using OFF_BOARD outside the board."""
+        board_cells = {cell for column in self.columns for cell in column}
 
-        def at(row: int, column: int) -> int:
+        def cell_index(row: int, column: int) -> int:
             cell = row * self.width + column
-            return cell if 0 <= row < self.height and 0 <= column < self.width and cell in inside else OFF_BOARD
+            return cell if 0 <= row < self.height and 0 <= column < self.width and cell in board_cells else OFF_BOARD
 
         return {
             cell: [
-                [at(cell // self.width + dr * i, cell % self.width + dc * i) for i in range(1 - k, k)]
+                [cell_index(cell // self.width + dr * i, cell % self.width + dc * i) for i in range(1 - k, k)]
                 for dr, dc in self.directions
             ]
-            for cell in sorted(inside)
+            for cell in sorted(board_cells)
         }
 
     def mirror(self) -> list[int]:
-        """The permutation of the rectangle that swaps left and right: same height in the opposite column."""
-        image = list(range(self.height * self.width))
+        """Return the cell permutation that mirrors the board from left to right."""
+        permutation = list(range(self.height * self.width))
         for column, opposite in zip(self.columns, reversed(self.columns), strict=True):
-            for cell, other in zip(column, opposite, strict=True):
-                image[cell] = other
-        return image
+            for cell, mirrored_cell in zip(column, opposite, strict=True):
+                permutation[cell] = mirrored_cell
+        return permutation
 
 
 def rectangle(height: int, width: int) -> Board:
-    """Square cells; lines run along columns, rows and both diagonals."""
+    """Build a board of square cells, on which lines run along columns, rows and both diagonals."""
     columns = tuple(tuple(row * width + column for row in range(height)) for column in range(width))
     return Board(height, width, columns, ((1, 0), (0, 1), (1, 1), (1, -1)))
 
 
 def hexagon(radius: int) -> Board:
-    """Hexagonal cells (q, r) with max(abs(q), abs(r), abs(q + r)) <= radius in axial coordinates.
+    """Build a board of the hexagonal cells (q, r) with max(abs(q), abs(r), abs(q + r)) <= radius (axial coordinates).
 
-    Columns run along r; stored at row ``r + radius``, column ``q + radius``. A column's floor is slanted in
-    this grid, level on the real board.
+    Columns run along r. A cell is stored at row ``r + radius`` and column ``q + radius``, so the bottom edge of the
+    board is skewed in the array.
     """
     width = 2 * radius + 1
     columns = tuple(
@@ -71,7 +71,7 @@ def hexagon(radius: int) -> Board:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """One game: a board, how many in a row win, how many play."""
+    """A game variant: the board, the line length `k` needed to win, and the number of players."""
 
     key: str
     board: str
@@ -79,25 +79,25 @@ class Config:
     players: int
 
 
-# Four in a row is short enough for the boards of about 60 cells to be decided by play; with 361 and 469
-# cells four comes up by accident within a few plies, five does not.
+# Line length needed to win on each board. Four is short enough for games on boards of about 60 cells to be decided by
+# skill. On boards of 361 and 469 cells, four in a row occurs by chance within a few plies, but five does not.
 BOARDS = {"connect4": 4, "square8": 4, "square19": 5, "hex8": 4, "hexagonal": 5}
 
 
 def _configs() -> dict[str, Config]:
-    found = {"connect4_2p": Config("connect4_2p", "connect4", BOARDS["connect4"], 2)}
+    configs = {"connect4_2p": Config("connect4_2p", "connect4", BOARDS["connect4"], 2)}
     for board in ("square8", "square19", "hex8", "hexagonal"):
         for players in (2, 3, 4):
             key = f"{board}_{players}p"
-            found[key] = Config(key, board, BOARDS[board], players)
-    return found
+            configs[key] = Config(key, board, BOARDS[board], players)
+    return configs
 
 
 CONFIGS = _configs()
 
 
 def board(name: str) -> Board:
-    """Build the board of that name, one of BOARDS."""
+    """Build the named board. ``name`` must be a key of BOARDS."""
     match name:
         case "connect4":
             return rectangle(6, 7)

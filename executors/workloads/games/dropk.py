@@ -1,4 +1,4 @@
-"""Drop-k: a disc falls along a column, k in a row win, a full board is a draw."""
+"""Drop-k rules: players drop discs into columns, k discs in a row win, and a full board is a draw."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ NOBODY = -1
 
 @dataclass(frozen=True, slots=True)
 class Drop(State):
-    """Positions of drop-k.
+    """A batch of drop-k positions.
 
-    ``cells`` int8 [batch, height * width + 1]: OFF_BOARD, 0 for empty, seat + 1 for a disc; the last place is
-    a sentinel outside the board. ``heights`` int64 [batch, columns] counts discs, ``ply`` int64 [batch],
-    ``winner`` int64 [batch] is a seat or NOBODY, ``name`` uint64 [batch] is the sum of its discs' names.
+    - ``cells``, int8 [batch, height * width + 1]: OFF_BOARD, 0 for an empty cell, or seat + 1 for a disc. The last
+      element is a sentinel outside the board.
+    - ``heights``, int64 [batch, columns]: the number of discs in each column.
+    - ``ply``, int64 [batch]: the number of plies played.
+    - ``winner``, int64 [batch]: the winning seat, or NOBODY.
+    - ``name``, uint64 [batch]: the position's hash, which is the sum of the random keys of its discs.
     """
 
     cells: Array
@@ -30,10 +33,10 @@ class Drop(State):
 
 
 class DropK:
-    """Implements ``Game[Drop]``.
+    """The rules of drop-k, implementing ``Game[Drop]``.
 
-    Observation codes: -1 outside the board, 0 empty, 1 the cell where the next disc of its column lands, then
-    2 for the mover's discs, 3 for those of the next seat, and so on.
+    Observation codes: -1 is outside the board, 0 is empty, 1 is the cell where the column's next disc lands, 2 is a
+    disc of the player to move, 3 is a disc of the next player, and so on.
     """
 
     def __init__(self, key: str, board: Board, k: int, players: int) -> None:
@@ -45,24 +48,24 @@ class DropK:
         self.longest = board.cells
         self._sentinel = board.height * board.width
         tallest = max(len(column) for column in board.columns)
-        # A full column leads to the sentinel, so that reading "the next cell" needs no condition.
-        falls = [[*column, *([self._sentinel] * (tallest + 1 - len(column)))] for column in board.columns]
-        self._falls = np.array(falls)
+        # A full column maps to the sentinel cell, so looking up the landing cell needs no special case.
+        landing_cells = [[*column, *([self._sentinel] * (tallest + 1 - len(column)))] for column in board.columns]
+        self._falls = np.array(landing_cells)
         self._capacity = np.array([len(column) for column in board.columns])
         self._columns = np.arange(board.width)
-        # In every direction the k - 1 cells on either side of each cell, filled up to a byte's eight.
+        # For each direction and cell, the k - 1 neighbors on either side, padded to 8 so that they pack into a byte.
         self._around = np.full((len(board.directions), self._sentinel + 1, 8), self._sentinel)
         windows = board.windows(k)
-        onwards = (line[k - 1 :] for lines in windows.values() for line in lines)
-        self.winning_lines = np.array([line for line in onwards if OFF_BOARD not in line])
+        forward_lines = (line[k - 1 :] for lines in windows.values() for line in lines)
+        self.winning_lines = np.array([line for line in forward_lines if OFF_BOARD not in line])
         for cell, lines in windows.items():
-            around = np.delete(np.array(lines), k - 1, 1)
-            self._around[:, cell, : 2 * k - 2] = np.where(around == OFF_BOARD, self._sentinel, around)
+            neighbors = np.delete(np.array(lines), k - 1, 1)
+            self._around[:, cell, : 2 * k - 2] = np.where(neighbors == OFF_BOARD, self._sentinel, neighbors)
         self._k = k
         self._completes = _completing(k)
         self._empty = np.full(self._sentinel + 1, OFF_BOARD, np.int8)
         self._empty[[cell for column in board.columns for cell in column]] = 0
-        # By mover: what it sees in a cell that holds 0, 1, ... players, and at last OFF_BOARD.
+        # For each player to move, maps a cell value (0 to `players`, then OFF_BOARD) to its observation code.
         self._seen = np.array(
             [[0, *((seat - mover) % players + 2 for seat in range(players)), OFF_BOARD] for mover in range(players)],
             np.int8,
@@ -88,28 +91,30 @@ class DropK:
 
     def lines(self, state: Drop) -> tuple[Array, Array]:
         landing = self._falls[self._columns, state.heights]
-        around = self._neighbours(state, landing)
-        free = _packed(around == 0)
+        neighbors = self._neighbours(state, landing)
+        free = _packed(neighbors == 0)
         seats = [(self.mover(state) + turn) % self.players + 1 for turn in range(self.players)]
-        found = [self._progress[_packed(around == seat.astype(np.int8)[:, None, None]), free].sum(0) for seat in seats]
-        return found[0], np.add.reduce(found[1:])
+        progress = [
+            self._progress[_packed(neighbors == seat.astype(np.int8)[:, None, None]), free].sum(0) for seat in seats
+        ]
+        return progress[0], np.add.reduce(progress[1:])
 
     def step(self, state: Drop, action: Array) -> Drop:
         rows = np.arange(len(action))
-        going_on = ~self.done(state)
-        # A finished game writes its sentinel's own value back to the sentinel.
-        landing = np.where(going_on, self._falls[action, state.heights[rows, action]], self._sentinel)
+        active = ~self.done(state)
+        # For a finished game, the move writes OFF_BOARD to the sentinel cell, which changes nothing.
+        landing = np.where(active, self._falls[action, state.heights[rows, action]], self._sentinel)
         seat = self.mover(state)
-        won = self._lines(state, landing[:, None])[:, 0] & going_on
+        won = self._lines(state, landing[:, None])[:, 0] & active
         cells, heights = state.cells.copy(), state.heights.copy()
-        cells[rows, landing] = np.where(going_on, seat + 1, OFF_BOARD)
-        heights[rows, action] += going_on
+        cells[rows, landing] = np.where(active, seat + 1, OFF_BOARD)
+        heights[rows, action] += active
         return Drop(
             cells,
             heights,
-            state.ply + going_on,
+            state.ply + active,
             np.where(won, seat, state.winner),
-            state.name + self._names[landing, seat] * going_on,
+            state.name + self._names[landing, seat] * active,
         )
 
     def observe(self, state: Drop) -> Array:
@@ -118,19 +123,19 @@ class DropK:
         return codes[:, :-1].reshape(-1, self.height, self.width)
 
     def restore(self, observation: Array) -> Drop:
-        """The positions of observations in which nobody has won."""
+        """Reconstruct positions from observations. The observed games must not have a winner yet."""
         codes = observation.reshape(len(observation), -1)
         discs = codes > 1
         ply = discs.sum(1)
         seat = (codes - 2 + (ply % self.players)[:, None]) % self.players
         cells = np.where(discs, seat + 1, np.minimum(codes, 0)).astype(np.int8)
-        names = self._names[np.arange(self._sentinel), seat] * discs
+        disc_keys = self._names[np.arange(self._sentinel), seat] * discs
         return Drop(
             np.pad(cells, ((0, 0), (0, 1)), constant_values=OFF_BOARD),
             discs.reshape(observation.shape).sum(1),
             ply,
             np.full(len(ply), NOBODY, np.int64),
-            names.sum(1, dtype=np.uint64),
+            disc_keys.sum(1, dtype=np.uint64),
         )
 
     def identity(self, state: Drop) -> Array:
@@ -141,50 +146,51 @@ class DropK:
         return seat
 
     def done(self, state: Drop) -> Array:
-        over: Array = (state.winner != NOBODY) | (state.ply == self.longest)
-        return over
+        finished: Array = (state.winner != NOBODY) | (state.ply == self.longest)
+        return finished
 
     def scores(self, state: Drop) -> Array:
         wins = state.winner[:, None] == np.arange(self.players)
         return np.where((state.winner == NOBODY)[:, None], np.float32(1 / self.players), wins.astype(np.float32))
 
     def _lines(self, state: Drop, landing: Array) -> Array:
-        """Bool [batch, n]: would a disc of the mover in the cell ``landing`` [batch, n] complete a line?"""
-        own = self._neighbours(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
-        found: Array = np.logical_or.reduce(self._completes.take(_packed(own)))
-        return found
+        """Return whether the current player would complete a line at each ``landing`` cell, bool [batch, n]."""
+        own_discs = self._neighbours(state, landing) == (self.mover(state) + 1).astype(np.int8)[:, None, None]
+        completes_line: Array = np.logical_or.reduce(self._completes.take(_packed(own_discs)))
+        return completes_line
 
     def _neighbours(self, state: Drop, landing: Array) -> Array:
-        """Int8 [directions, batch, n, 8]: what is on either side of the cells ``landing``."""
-        beginnings = np.arange(len(landing)) * state.cells.shape[1]
-        found: Array = state.cells.ravel().take(self._around.take(landing, 1) + beginnings[:, None, None])
-        return found
+        """Return the contents of the cells on either side of each ``landing`` cell, int8 [directions, batch, n, 8]."""
+        row_offsets = np.arange(len(landing)) * state.cells.shape[1]
+        neighbors: Array = state.cells.ravel().take(self._around.take(landing, 1) + row_offsets[:, None, None])
+        return neighbors
 
     @cached_property
     def _progress(self) -> Array:
-        """Float [256, 256]: the squared numbers of own discs in the lines of k through a cell, summed.
+        """Lookup table, float [256, 256], of the squared disc counts summed over all length-k lines through a cell.
 
-        The indices are own discs and free cells around it, packed into bytes; a line with anything else counts nothing.
+        The indices are bitmasks of the neighboring cells: the player's own discs and the empty cells. A line that
+        contains any other cell contributes 0.
         """
-        own, free = (_windows(self._k, centre) for centre in (False, True))
-        possible = np.logical_and.reduce(own[:, None] | free, 3)
-        found: Array = (possible * (own.sum(2) ** 2)[:, None]).sum(2, dtype=np.float64)
-        return found
+        own_discs, free = (_windows(self._k, centre) for centre in (False, True))
+        possible = np.logical_and.reduce(own_discs[:, None] | free, 3)
+        table: Array = (possible * (own_discs.sum(2) ** 2)[:, None]).sum(2, dtype=np.float64)
+        return table
 
 
 def _packed(bits: Array) -> Array:
-    """Uint8 [...] from bool [..., 8]."""
+    """Pack the last axis of a bool array [..., 8] into one uint8."""
     return np.packbits(bits).reshape(bits.shape[:-1])
 
 
 def _completing(k: int) -> Array:
-    """Bool [256]: does a disc between these neighbours, packed into a byte, make k in a row?"""
-    found: Array = np.logical_or.reduce(np.logical_and.reduce(_windows(k, centre=True), 2), 1)
-    return found
+    """Build a lookup table, bool [256], of the neighbor bitmasks for which a disc in the center makes k in a row."""
+    table: Array = np.logical_or.reduce(np.logical_and.reduce(_windows(k, centre=True), 2), 1)
+    return table
 
 
 def _windows(k: int, centre: bool) -> Array:
-    """Bool [256, k, k]: the lines of k through a cell, by the neighbours on either side of it, packed into a byte."""
-    around = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], 1)[:, : 2 * k - 2]
-    line = np.insert(around, k - 1, centre, 1).astype(np.bool_)
+    """Return the k lines of length k through a cell for each bitmask of its neighbors, bool [256, k, k]."""
+    neighbors = np.unpackbits(np.arange(256, dtype=np.uint8)[:, None], 1)[:, : 2 * k - 2]
+    line = np.insert(neighbors, k - 1, centre, 1).astype(np.bool_)
     return np.stack([line[:, first : first + k] for first in range(k)], 1)

@@ -1,4 +1,4 @@
-"""How positions of drop-k are printed for people: the places of cells, and figures in few digits."""
+"""Display of drop-k positions: cell layout and rounding of scores."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from executors.workloads.games.base import Array
 from executors.workloads.games.boards import CONFIGS, board
 from executors.workloads.games.dropk import Drop, DropK
 
-LEAST_SHARE = 0.005  # of a policy, what is shown
+LEAST_SHARE = 0.005  # Actions with a lower policy probability are not displayed.
 
 
 def shares(scores: Array) -> tuple[float, ...]:
-    """Scores as people read them."""
+    """Clamp scores to [0, 1] and round them to two decimals for display."""
     return tuple(round(min(max(float(score), 0.0), 1.0), 2) for score in scores)
 
 
 class Grid:
-    """Where the cells of a game stand, so that discs fall down."""
+    """Maps the cells of a board to display coordinates, oriented so that discs fall downward."""
 
     def __init__(self, game: DropK) -> None:
-        hexagons = len(board(CONFIGS[game.key].board).directions) == 3
-        self.kind: Literal["hex", "square"] = "hex" if hexagons else "square"
+        is_hex = len(board(CONFIGS[game.key].board).directions) == 3
+        self.kind: Literal["hex", "square"] = "hex" if is_hex else "square"
         self._columns = board(CONFIGS[game.key].board).columns
         self._shape = game.height, game.width
         row, column = np.indices(self._shape)
-        self._rows = 3 * (game.width // 2) - column - row if hexagons else game.height - 1 - row
+        self._rows = 3 * (game.width // 2) - column - row if is_hex else game.height - 1 - row
 
     def lines(self, cells: Array) -> tuple[str, ...]:
-        signs = np.full(self._shape, OUTSIDE)
-        for at in (cell for column in self._columns for cell in column):
-            row, column = divmod(at, self._shape[1])
-            signs[self._rows[row, column], column] = str(cells[at]) if cells[at] else EMPTY
-        return tuple("".join(line) for line in signs)
+        symbols = np.full(self._shape, OUTSIDE)
+        for cell_index in (cell for column in self._columns for cell in column):
+            row, column = divmod(cell_index, self._shape[1])
+            symbols[self._rows[row, column], column] = str(cells[cell_index]) if cells[cell_index] else EMPTY
+        return tuple("".join(line) for line in symbols)
 
     def landing(self, states: Drop, ply: int, action: int) -> tuple[int, int]:
-        """The cell where a disc in that column comes to lie."""
+        """Return the display (row, column) at which a disc dropped into column `action` lands."""
         row, column = divmod(self._columns[action][states.heights[ply, action]], self._shape[1])
         return int(self._rows[row, column]), column

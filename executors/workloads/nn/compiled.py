@@ -1,4 +1,4 @@
-"""A network as ONNX Runtime plays it on a CPU: importing torch takes longer than many a job."""
+"""CPU inference with ONNX Runtime. This avoids importing torch, which takes longer than many jobs run."""
 
 from __future__ import annotations
 
@@ -20,24 +20,25 @@ from executors.workloads.nn.lines import stem_shape
 from executors.workloads.nn.modelfile import DISCS, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
 from executors.workloads.nn.onnx_graph import Graph, Shape
 
-CELLS_AT_A_TIME = 1 << 13  # bounds the memory of a large batch
-# Cells of a tile along one axis. Large tiles take fewer products; in wide nets their matrices take too much memory.
+CELLS_AT_A_TIME = 1 << 13  # Limits the memory used by a large batch.
+# Winograd tile size along one axis. Larger tiles need fewer multiplications, but their matrices use too much memory in
+# networks with more than WIDE channels, which use WIDE_TILE instead.
 TILE, WIDE, WIDE_TILE = 8, 128, 2
-POINTS = (0, 0.8, -0.8, 1.25, -1.25, 0.4, -0.4, 2.5, -2.5)  # with them sums of float32 stay exact to about 1e-5
-EPSILON = np.float32(1e-5)  # of torch's normalisation
+POINTS = (0, 0.8, -0.8, 1.25, -1.25, 0.4, -0.4, 2.5, -2.5)  # Interpolation points that keep float32 errors near 1e-5.
+EPSILON = np.float32(1e-5)  # The epsilon of torch's batch normalization.
 
 
 class Compiled:
-    """Answers for observations [batch, height, width]: logits [batch, actions] and scores [batch, players].
+    """Maps observations [batch, height, width] to logits [batch, actions] and scores [batch, players].
 
-    ``weights`` are those of a model file. Positions are dealt out in parts of a fixed size, so the answers do not
-    depend on the number of threads. Raises KeyError or ValueError for weights that do not fit ``spec``.
+    ``weights`` come from a model file. Batches are split into fixed-size chunks, so the outputs do not depend on the
+    number of threads. Raises KeyError or ValueError if the weights do not match ``spec``.
     """
 
     def __init__(self, game: AnyGame, weights: Mapping[str, Array], spec: NetSpec, threads: int) -> None:
         for name, shape in _shapes(game, spec).items():
             if weights[name].shape != shape:
-                raise ValueError(f"{name} has the shape {weights[name].shape}, not {shape}")
+                raise ValueError(f"{name} has shape {weights[name].shape}, expected {shape}")
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
         graph = _graph(game, weights, spec)
@@ -49,13 +50,13 @@ class Compiled:
         self.pool = ThreadPoolExecutor(threads) if threads > 1 else None
 
     def __call__(self, observation: Array) -> tuple[Array, Array]:
-        parts = [observation[start : start + self.part] for start in range(0, len(observation), self.part)]
-        found = self.pool.map(self._answer, parts) if self.pool else map(self._answer, parts)
-        logits, scores = zip(*found, strict=True)
+        chunks = [observation[start : start + self.part] for start in range(0, len(observation), self.part)]
+        results = self.pool.map(self._answer, chunks) if self.pool else map(self._answer, chunks)
+        logits, scores = zip(*results, strict=True)
         return np.concatenate(logits), np.concatenate(scores)
 
     def _answer(self, observation: Array) -> tuple[Array, Array]:
-        # The last row stands for all that is outside the board.
+        # The last row represents all cells outside the board.
         board = np.full((len(self.inside) + 1, len(observation)), OFF_BOARD, np.int8)
         board[:-1] = observation.reshape(len(observation), -1).T[self.inside]
         seat = (board >= DISCS).sum(0) % len(self.seats)
@@ -66,9 +67,9 @@ class Compiled:
 
 
 def _shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
-    """The shape of each weight."""
+    """Return the expected shape of each weight tensor, by name."""
     channels = spec.channels
-    found: dict[str, tuple[int, ...]] = {
+    shapes: dict[str, tuple[int, ...]] = {
         "policy_maps.weight": (POLICY_MAPS, channels, 1, 1),
         "policy_maps.bias": (POLICY_MAPS,),
         "policy.weight": (1, 2 * POLICY_MAPS, 1),
@@ -81,44 +82,45 @@ def _shapes(game: AnyGame, spec: NetSpec) -> dict[str, tuple[int, ...]]:
         "score.bias": (game.players,),
     }
     if spec.rows:
-        found["rows"] = (game.players, channels, game.height, 1)
+        shapes["rows"] = (game.players, channels, game.height, 1)
     for n in range(spec.blocks if spec.lines else 0):
-        found |= {f"blocks.{n}.overview.{part}.weight": (channels, channels) for part in ("column", "board")}
-    inner = [f"blocks.{n}.{place}" for n in range(spec.blocks) for place in ("first", "second")]
-    for name, inputs, size in (("stem", *stem_shape(game, spec)), *((name, channels, 3) for name in inner)):
-        found[f"{name}.convolution.weight"] = (channels, inputs, size, size)
-        found |= {f"{name}.norm.{part}": (channels,) for part in ("weight", "bias", "running_mean", "running_var")}
-    return found
+        shapes |= {f"blocks.{n}.overview.{part}.weight": (channels, channels) for part in ("column", "board")}
+    block_layers = [f"blocks.{n}.{layer}" for n in range(spec.blocks) for layer in ("first", "second")]
+    for name, inputs, size in (("stem", *stem_shape(game, spec)), *((name, channels, 3) for name in block_layers)):
+        shapes[f"{name}.convolution.weight"] = (channels, inputs, size, size)
+        shapes |= {f"{name}.norm.{part}": (channels,) for part in ("weight", "bias", "running_mean", "running_var")}
+    return shapes
 
 
 def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
-    """What `net.Net` computes, each normalisation folded into the convolution before it.
+    """Build the ONNX equivalent of `net.Net`, with each batch normalization folded into the preceding convolution.
 
-    The batch is the last axis of everything inside, so that each operation is a product with a constant matrix.
+    All intermediate tensors have the batch as their last axis, so each operation is a multiplication by a constant
+    matrix.
     """
     graph = Graph()
     rows, columns = (_Tiles.over(size, spec.channels) for size in (game.height, game.width))
     shaped = graph.shaped
 
-    def folded(name: str) -> tuple[Array, Array]:
+    def fold_batch_norm(name: str) -> tuple[Array, Array]:
         norm = f"{name}.norm"
         scale = weights[f"{norm}.weight"] / np.sqrt(weights[f"{norm}.running_var"] + EPSILON)
         kernel = weights[f"{name}.convolution.weight"] * scale[:, None, None, None]
         return kernel, (weights[f"{norm}.bias"] - weights[f"{norm}.running_mean"] * scale)[:, None, None]
 
     def convolution(features: str, name: str, *, overview: str = "") -> str:
-        kernel, bias = folded(name)
+        kernel, bias = fold_batch_norm(name)
         inner = np.einsum("pi,qj,ocij->pqoc", rows.kernel, columns.kernel, kernel)[None, :, None]
-        found = graph.add("MatMul", rows.into, shaped(features, game.height))
-        found = graph.add("MatMul", columns.into, shaped(found, len(rows.into), game.width))
-        found = shaped(found, rows.count, len(rows.kernel), columns.count, len(columns.kernel), spec.channels)
-        found = graph.add("MatMul", inner.astype(np.float32), found)
-        found = graph.add("MatMul", columns.back, shaped(found, len(rows.into), len(columns.into)))
-        found = graph.add("MatMul", rows.back, shaped(found, len(rows.into)))
-        found = shaped(found, game.height, game.width, spec.channels)
-        return graph.add("Add", found, with_means(features, overview, bias[:, 0]) if overview else bias[:, 0])
+        output = graph.add("MatMul", rows.into, shaped(features, game.height))
+        output = graph.add("MatMul", columns.into, shaped(output, len(rows.into), game.width))
+        output = shaped(output, rows.count, len(rows.kernel), columns.count, len(columns.kernel), spec.channels)
+        output = graph.add("MatMul", inner.astype(np.float32), output)
+        output = graph.add("MatMul", columns.back, shaped(output, len(rows.into), len(columns.into)))
+        output = graph.add("MatMul", rows.back, shaped(output, len(rows.into)))
+        output = shaped(output, game.height, game.width, spec.channels)
+        return graph.add("Add", output, board_means(features, overview, bias[:, 0]) if overview else bias[:, 0])
 
-    def with_means(features: str, name: str, bias: Array) -> str:
+    def board_means(features: str, name: str, bias: Array) -> str:
         def mean(value: str, count: int) -> str:
             return graph.add("MatMul", np.full((1, count), 1 / count, np.float32), shaped(value, count))
 
@@ -129,7 +131,7 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
     def linear(features: str, weight: Array, bias: Array) -> str:
         return graph.add("Add", graph.add("MatMul", weight, features), bias[:, None])
 
-    kernel, bias = folded("stem")
+    kernel, bias = fold_batch_norm("stem")
     seats = bias + (weights["rows"] if spec.rows else np.zeros((game.players, 1, game.height, 1), np.float32))
     features = graph.add(
         "Relu", shaped(first_layer(graph, game, kernel, seats), game.height, game.width, spec.channels)
@@ -141,12 +143,12 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
 
     def head(name: str, pooled: tuple[int, ...], *shape: int) -> str:
         weight, bias = weights[f"{name}_maps.weight"][:, :, 0, 0], weights[f"{name}_maps.bias"]
-        sums = most = graph.add("Relu", linear(features, weight, bias))
+        sums = maxima = graph.add("Relu", linear(features, weight, bias))
         for count in pooled:
-            # Both take a fraction of the time of ONNX Runtime's own reductions.
+            # MatMul and Max are several times faster here than ONNX Runtime's reduction operators.
             sums = graph.add("MatMul", np.ones((1, count), np.float32), shaped(sums, count))
-            most = graph.add("Max", *graph.split(shaped(most, count), count))
-        return graph.add("Concat", shaped(sums, *shape), shaped(most, *shape), axis=-2)
+            maxima = graph.add("Max", *graph.split(shaped(maxima, count), count))
+        return graph.add("Concat", shaped(sums, *shape), shaped(maxima, *shape), axis=-2)
 
     maps = head("policy", (game.height,), game.width, POLICY_MAPS)
     logits = linear(maps, weights["policy.weight"][:, :, 0], weights["policy.bias"])
@@ -168,11 +170,12 @@ def _graph(game: AnyGame, weights: Mapping[str, Array], spec: NetSpec) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class _Tiles:
-    """What a convolution of three cells needs to take fewer products along one axis of a board, after Winograd.
+    """Winograd transform matrices for a size-3 convolution along one axis of the board.
 
-    The axis is cut into ``count`` tiles. ``into`` [points of all tiles, cells] and ``kernel`` [points of a tile, 3]
-    evaluate cells and kernels as polynomials, at m + 2 points for a tile of m cells. A product at each point replaces
-    3m products, and ``back`` [cells, points of all tiles] makes cells of them.
+    The axis is split into ``count`` tiles. ``into`` [points of all tiles, cells] and ``kernel`` [points per tile, 3]
+    evaluate the inputs and the kernel as polynomials, at m + 2 points for a tile of m cells. One multiplication per
+    point replaces the 3m multiplications of a direct convolution. ``back`` [cells, points of all tiles] transforms the
+    products back into cell values.
     """
 
     count: int
@@ -182,22 +185,22 @@ class _Tiles:
 
     @classmethod
     def over(cls, size: int, channels: int) -> _Tiles:
-        """The tiles of an axis of ``size`` cells."""
+        """Build the transforms for an axis of ``size`` cells."""
         count = -(-size // (TILE if channels <= WIDE else WIDE_TILE))
         cells = -(-size // count)
         points = np.array(POINTS[: cells + 1])
 
-        def powers(most: int) -> Array:
-            infinity = np.arange(most) == most - 1
-            return np.vstack([points[:, None] ** np.arange(most), infinity])
+        def powers(terms: int) -> Array:
+            infinity = np.arange(terms) == terms - 1
+            return np.vstack([points[:, None] ** np.arange(terms), infinity])
 
         tile = np.linalg.inv(powers(cells + 2)).T
         into = np.zeros((count, cells + 2, count * cells + 2))
         back = np.zeros((count * cells, count, cells + 2))
         for n in range(count):
-            own = slice(n * cells, (n + 1) * cells)
-            into[n, :, own.start : own.stop + 2] = tile
-            back[own, n] = powers(cells).T
+            tile_cells = slice(n * cells, (n + 1) * cells)
+            into[n, :, tile_cells.start : tile_cells.stop + 2] = tile
+            back[tile_cells, n] = powers(cells).T
         return cls(
             count,
             into[:, :, 1 : size + 1].reshape(-1, size).astype(np.float32),

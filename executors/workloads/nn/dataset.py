@@ -1,4 +1,4 @@
-"""The positions that one training job learns from, split and dealt by pure functions of the seed."""
+"""The dataset of a training job. The validation split and the batches are deterministic functions of the seeds."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ from executors.workloads.contract import WorkloadError
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.shards import Positions
 
-#: positions on which a net is judged at most, from all games held back: more would take longer than a short training
+#: Maximum number of validation positions, sampled across all validation games. Evaluating more would take longer than a
+#: short training job.
 JUDGED = 4096
 
 
 def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
-    """Spread 64-bit integers evenly: the finaliser of splitmix64 (Steele et al., OOPSLA 2014)."""
+    """Hash 64-bit integers with the splitmix64 finalizer (Steele et al., OOPSLA 2014)."""
     with np.errstate(over="ignore"):
         values = values + np.uint64(0x9E3779B97F4A7C15)
         values = (values ^ (values >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -31,23 +32,24 @@ def mix(values: NDArray[np.uint64]) -> NDArray[np.uint64]:
 
 
 def validates(positions: Positions, share: float) -> NDArray[np.bool_]:
-    """Bool [rows]: held back from training.
+    """Return a mask, bool [rows], of the positions that belong to the validation set.
 
-    Decided for whole games by a hash of (seed, game), so a game stays on its side in every window.
+    The split depends on a hash of (seed, game), so a whole game stays in the same set in every training window.
     """
-    name = mix(mix(positions.seed.astype(np.uint64)) + positions.game.astype(np.uint64))
-    return (name >> np.uint64(11)).astype(np.float64) * 2.0**-53 < share
+    game_hash = mix(mix(positions.seed.astype(np.uint64)) + positions.game.astype(np.uint64))
+    return (game_hash >> np.uint64(11)).astype(np.float64) * 2.0**-53 < share
 
 
 class Window:
-    """Training and validation positions, dealt in batches for one device.
+    """A training window: the training and validation positions, served in batches to one device.
 
-    The positions stay in host memory: a window grows with the games played, and a job's GPU memory must not.
+    The positions stay in host memory, because the window grows with the number of games and a job's GPU memory use must
+    not.
 
-    Scores are learnt from the targets of the search and judged by the outcomes of games.
+    The score head is trained on targets that include search estimates, and validated against actual game outcomes.
 
-    A search puts nearly all weight on one action. At a ``temperature`` above 1 its policy also tells how good the
-    others are, and a net learns more from each position.
+    A search puts nearly all probability on one action. A ``temperature`` above 1 softens the policy target, so that the
+    network also learns how good the other actions are.
     """
 
     def __init__(
@@ -57,19 +59,22 @@ class Window:
         self.symmetries = [
             (torch.from_numpy(symmetry.cells), torch.from_numpy(symmetry.actions)) for symmetry in game.symmetries
         ]
-        held_back = validates(positions, share)
-        rows = np.flatnonzero(held_back)
-        learnt, judged = positions.take(~held_back), positions.take(rows[:: max(1, -(-len(rows) // JUDGED))])
-        self.training = _tensors(learnt, learnt.target, temperature)
-        self.validation = _tensors(judged, judged.score, temperature)
+        is_validation = validates(positions, share)
+        validation_rows = np.flatnonzero(is_validation)
+        training, validation = (
+            positions.take(~is_validation),
+            positions.take(validation_rows[:: max(1, -(-len(validation_rows) // JUDGED))]),
+        )
+        self.training = _tensors(training, training.target, temperature)
+        self.validation = _tensors(validation, validation.score, temperature)
         if len(self) == 0:
-            raise WorkloadError("The data hold no position to train on; give shards with more games.")
+            raise WorkloadError("The data files contain no training positions; provide shards with more games.")
 
     @classmethod
     def load(
         cls, game: AnyGame, paths: Sequence[Path], share: float, device: torch.device, temperature: float = 1
     ) -> Window:
-        """Read all shards; raises WorkloadError for a missing or foreign one, or when there is no position."""
+        """Load all shards. Raises WorkloadError if a shard is missing or invalid, or if there are no positions."""
         parts = [shards.read(path, game.key, game.height, game.width, game.players) for path in paths]
         return cls(game, Positions.join(parts), share, device, temperature)
 
@@ -77,26 +82,26 @@ class Window:
         return len(self.training[0])
 
     def batch(self, seed: int, step: int, size: int) -> tuple[Tensor, Tensor, Tensor]:
-        """Deal the batch of one step: every position once an epoch, each through a random symmetry.
+        """Return the batch for one step. Each position is used once per epoch, with a random symmetry applied.
 
-        The same (seed, step, size) deals the same batch, which is what makes a resumed job exact.
+        The batch depends only on (seed, step, size), so a resumed job continues exactly as if it had not stopped.
         """
         rows = len(self)
         size = min(size, rows)
         batches = rows // size
-        epoch, place = divmod(step, batches)
-        index = _order(rows, seed, epoch)[place * size : (place + 1) * size]
+        epoch, batch_index = divmod(step, batches)
+        index = _order(rows, seed, epoch)[batch_index * size : (batch_index + 1) * size]
         observation, policy, score = (tensor[index] for tensor in self.training)
-        views = len(self.symmetries) + 1
-        view = torch.randint(views, (size,), generator=_generator(seed, 2 * step + 1))
-        for number, (cells, actions) in enumerate(self.symmetries, start=1):
-            seen = view == number
-            observation[seen] = observation[seen].flatten(1)[:, cells].view_as(observation[seen])
-            policy[seen] = policy[seen][:, actions]
+        symmetry_count = len(self.symmetries) + 1
+        symmetry_ids = torch.randint(symmetry_count, (size,), generator=_generator(seed, 2 * step + 1))
+        for symmetry_id, (cells, actions) in enumerate(self.symmetries, start=1):
+            selected = symmetry_ids == symmetry_id
+            observation[selected] = observation[selected].flatten(1)[:, cells].view_as(observation[selected])
+            policy[selected] = policy[selected][:, actions]
         return observation.to(self.device), policy.to(self.device), score.to(self.device)
 
     def sample(self, seed: int, step: int, size: int) -> Tensor:
-        """Observations [at most ``size``] from all over the window, the same for the same (seed, step)."""
+        """Return up to ``size`` random training observations. The same (seed, step) gives the same sample."""
         index = torch.randint(len(self), (min(size, len(self)),), generator=_generator(seed, 2 * step + 1))
         return self.training[0][index].to(self.device)
 
@@ -106,13 +111,13 @@ class Window:
 
 @lru_cache(maxsize=1)
 def _order(rows: int, seed: int, epoch: int) -> Tensor:
-    """The rows in the order of one epoch. It is kept: to shuffle a large window takes longer than a step."""
+    """Return an epoch's shuffled row order, cached because shuffling can take longer than a training step."""
     return torch.randperm(rows, generator=_generator(seed, 2 * epoch))
 
 
 def _generator(seed: int, stream: int) -> torch.Generator:
-    name = mix(mix(np.array([seed], np.uint64)) + np.array([stream], np.uint64))
-    return torch.Generator().manual_seed(int(name[0] >> np.uint64(1)))
+    seed_hash = mix(mix(np.array([seed], np.uint64)) + np.array([stream], np.uint64))
+    return torch.Generator().manual_seed(int(seed_hash[0] >> np.uint64(1)))
 
 
 def _tensors(positions: Positions, score: Array, temperature: float) -> tuple[Tensor, Tensor, Tensor]:

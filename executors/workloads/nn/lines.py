@@ -1,6 +1,6 @@
-"""What a net is told of the lines through each free cell: how far they have come, and whether they can go on at once.
+"""Input features that describe the lines through each empty cell: how many discs are missing and playable now.
 
-A net that sees discs alone spends its first layers, and most of its first games, on finding the lines.
+Without these features, a network spends its first layers and most of its early training on learning to detect lines.
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ import numpy as np
 from executors.workloads.games.base import AnyGame, Array
 from executors.workloads.nn.modelfile import DISCS, LANDING, STEM, NetSpec
 
-#: lines count that lack at most so many discs
+#: Only lines with at most this many missing discs are counted.
 LACKING = 3
-#: the kinds of a seat's lines: how many discs are lacking, and how many of them could be played at once
+#: Line kinds, as pairs of (number of missing discs, number of those that can be played immediately).
 KINDS = tuple((lacking, playable) for lacking in range(1, LACKING + 1) for playable in range(lacking + 1))
 
 
 @dataclass(frozen=True, slots=True)
 class LineTables:
-    """The constants, all float32, that make a plane for each seat and kind of line out of the planes of the codes.
+    """Constant float32 tables that convert the cell-code planes into one plane per seat and line kind.
 
-    ``cells`` [lines, cells] is 1 where a line passes. What the codes in a line are ``worth`` [seats, codes] adds up to
-    one of the ``sums`` [kinds], which tells its kind for a seat; a disc of another seat takes it beyond all of them.
-    A free cell gets the ``weights`` [seats * kinds] of all lines through it. Lines that have come far are rare, and
-    weigh more.
+    ``cells`` [lines, cells] is 1 where a line contains a cell. ``worth`` [seats, codes] assigns a value to each cell
+    code. The total value of a line equals one entry of ``sums`` [kinds], which identifies the line's kind for that
+    seat. An opponent's disc raises the total above every entry. Each empty cell receives the ``weights`` [seats *
+    kinds] of all lines through it. Nearly complete lines are rare, so they have larger weights.
     """
 
     cells: Array
@@ -47,5 +47,5 @@ class LineTables:
 
 
 def stem_shape(game: AnyGame, spec: NetSpec) -> tuple[int, int]:
-    """The planes that the first convolution of a net reads, and its cells on a side."""
+    """Return the number of input planes and the kernel size of the network's first convolution."""
     return (game.codes + game.players * len(KINDS), 1) if spec.lines else (game.codes, STEM)

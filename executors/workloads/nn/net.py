@@ -1,4 +1,4 @@
-"""A small residual network: from an observation to a preference over actions and a score for each seat."""
+"""A small residual network that maps an observation to action logits and a predicted score for each seat."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from executors.workloads.nn.lines import LineTables, stem_shape
 from executors.workloads.nn.modelfile import DISCS, FORMAT, POLICY_MAPS, SCORE_HIDDEN, SCORE_MAPS, NetSpec
 from executors.workloads.search import Network
 
-ALIVE = 0.01  # the least share of positions that excites a living unit
+ALIVE = 0.01  # A unit that is active in a smaller fraction of positions is considered dead.
 
 
 class Convolution(nn.Module):
-    """A convolution that keeps height and width, normalised over the batch."""
+    """A convolution that preserves height and width, followed by batch normalization."""
 
     def __init__(self, inputs: int, outputs: int, size: int) -> None:
         super().__init__()
@@ -38,7 +38,7 @@ class Convolution(nn.Module):
 
 
 class LinePlanes(nn.Module):
-    """Adds the planes of `LineTables` to those of the codes. It learns nothing."""
+    """Appends the line features of `LineTables` to the cell-code planes. This module has no trainable parameters."""
 
     cells: Tensor
     worth: Tensor
@@ -53,13 +53,13 @@ class LinePlanes(nn.Module):
     def forward(self, planes: Tensor) -> Tensor:
         codes = planes.flatten(2)
         kinds = (self.worth @ codes @ self.cells.T)[:, :, None] == self.sums[:, None]
-        through = kinds.flatten(1, 2).float() @ self.cells
-        found = torch.cat([codes, through * self.weights[:, None] * codes[:, :DISCS].sum(1, keepdim=True)], 1)
-        return found.view(*found.shape[:2], *planes.shape[2:]).contiguous(memory_format=torch.channels_last)
+        line_counts = kinds.flatten(1, 2).float() @ self.cells
+        features = torch.cat([codes, line_counts * self.weights[:, None] * codes[:, :DISCS].sum(1, keepdim=True)], 1)
+        return features.view(*features.shape[:2], *planes.shape[2:]).contiguous(memory_format=torch.channels_last)
 
 
 class BoardMeans(nn.Module):
-    """What each cell learns from the means of its column and of the board, which convolutions reach only in steps."""
+    """Gives each cell the mean features of its column and of the board, which would take many convolutions to reach."""
 
     def __init__(self, channels: int) -> None:
         super().__init__()
@@ -68,12 +68,12 @@ class BoardMeans(nn.Module):
 
     def forward(self, features: Tensor) -> Tensor:
         columns = features.permute(0, 2, 3, 1).mean(1, keepdim=True)
-        found: Tensor = self.column(columns) + self.board(columns.mean(2, keepdim=True))
-        return found.permute(0, 3, 1, 2)
+        context: Tensor = self.column(columns) + self.board(columns.mean(2, keepdim=True))
+        return context.permute(0, 3, 1, 2)
 
 
 class Block(nn.Module):
-    """Two 3x3 convolutions beside an identity."""
+    """A residual block with two 3x3 convolutions."""
 
     def __init__(self, channels: int, *, overview: bool) -> None:
         super().__init__()
@@ -82,22 +82,22 @@ class Block(nn.Module):
         self.overview = BoardMeans(channels) if overview else None
 
     def forward(self, features: Tensor) -> Tensor:
-        inner: Tensor = self.first(features)
+        hidden: Tensor = self.first(features)
         if self.overview:
-            inner = inner + self.overview(features)
-        inner = self.second(functional.relu(inner, inplace=True))
-        return functional.relu(inner + features, inplace=True)
+            hidden = hidden + self.overview(features)
+        hidden = self.second(functional.relu(hidden, inplace=True))
+        return functional.relu(hidden + features, inplace=True)
 
 
 class Net(nn.Module):
-    """The network of one game.
+    """The policy and value network for one game.
 
-    A column's logit is read from the sums and maxima of some maps over the column, so that what is learnt
-    in one column holds in all of them. The scores come from the mean and the maximum of some maps over the
-    board: a head that reads every cell by itself learns a few hundred games by heart.
+    Each column's logit is computed from the sums and maxima of feature maps over that column, so patterns learned in
+    one column apply to all columns. Scores are computed from the means and maxima of feature maps over the board,
+    because a head with separate weights for each cell overfits on a few hundred games.
 
-    Every row has a bias for each seat. In which row a threat is, and who began, decides who has to fill the cell below
-    it when there is nothing else left to do.
+    Each row has a bias for each seat. When no other moves remain, the row of a threat and the turn order determine
+    which player is forced to fill the cell below the threat.
     """
 
     def __init__(self, game: AnyGame, spec: NetSpec) -> None:
@@ -115,16 +115,17 @@ class Net(nn.Module):
         self.score_maps = nn.Conv2d(spec.channels, SCORE_MAPS, 1)
         self.score_hidden = nn.Linear(2 * SCORE_MAPS, SCORE_HIDDEN)
         self.score = nn.Linear(SCORE_HIDDEN, game.players)
-        # Untrained it has no opinion rather than an accidental one, which a search would take for knowledge.
+        # Zero the output layers so that an untrained network predicts uniform distributions. Random outputs would
+        # mislead the search.
         for head in (self.policy, self.score):
             nn.init.zeros_(head.weight)
             assert head.bias is not None
             nn.init.zeros_(head.bias)
 
     def forward(self, observation: Tensor) -> tuple[Tensor, Tensor]:
-        """Int8 [batch, height, width] -> logits [batch, actions] and log scores [batch, players].
+        """Map int8 observations [batch, height, width] to logits [batch, actions] and log scores [batch, players].
 
-        Score 0 is the mover's, score 1 that of the next seat, and so on; illegal actions are not masked.
+        Score 0 belongs to the player to move, score 1 to the next player, and so on. Illegal actions are not masked.
         """
         codes = torch.arange(self.codes, dtype=torch.int8, device=observation.device)
         planes = (observation[..., None] == codes).to(torch.float32).permute(0, 3, 1, 2)
@@ -138,41 +139,42 @@ class Net(nn.Module):
         return logits, functional.log_softmax(self.score(hidden), 1)
 
     def kernels(self) -> list[Tensor]:
-        """The weights of the convolutions in the blocks. A normalisation follows each."""
+        """Return the weights of the residual blocks' convolutions, each of which feeds a batch normalization."""
         return [layer.convolution.weight for layer in self.blocks.modules() if isinstance(layer, Convolution)]
 
 
 def _pooled(maps: Tensor) -> Tensor:
-    """The mean and the maximum of each rectified map over the board."""
+    """Apply ReLU and return the mean and maximum of each feature map over the board."""
     maps = functional.relu(maps).flatten(2)
     return torch.cat([maps.mean(2), maps.amax(2)], 1)
 
 
 def _features(net: Net, observation: Tensor) -> Tensor:
-    """What the score head sees of these positions."""
-    seen: list[Tensor] = []
-    handle = net.score_maps.register_forward_hook(lambda layer, inputs, output: seen.append(inputs[0]))
+    """Return the input features of the score head for the given observations."""
+    captured: list[Tensor] = []
+    handle = net.score_maps.register_forward_hook(lambda layer, inputs, output: captured.append(inputs[0]))
     net(observation)
     handle.remove()
-    return seen[0]
+    return captured[0]
 
 
-def _dead(excited: Tensor) -> Tensor:
-    """Bool [units]: excited (bool [positions, units]) by hardly any position."""
-    return excited.float().mean(0) < ALIVE
+def _dead(active: Tensor) -> Tensor:
+    """Return a mask, bool [units], of the units that are almost never active. The input is bool [positions, units]."""
+    return active.float().mean(0) < ALIVE
 
 
 def dead_units(net: Net, observation: Tensor) -> Tensor:
-    """Bool [SCORE_HIDDEN]: the hidden units of the score head that these positions leave silent."""
+    """Return a mask, bool [SCORE_HIDDEN], of the score head's hidden units that are dead on these observations."""
     return _dead(net.score_hidden(_pooled(net.score_maps(_features(net, observation)))) > 0)
 
 
 @torch.no_grad()
 def revive(net: Net, observation: Tensor, seed: int) -> None:
-    """Give each unit of the score head that these positions leave silent a new start.
+    """Reinitialize the units of the score head that are dead on these observations.
 
-    A rectified unit that is never positive gets no gradient, so it stays dead in every later training. Its new
-    weights excite it in half of the positions. Nothing listens to it at first, so the net's answers stay as they are.
+    A ReLU unit that is never positive receives no gradient, so further training cannot recover it. The new weights
+    activate the unit in half of the positions. Its outgoing weights are set to zero, so the network's outputs do not
+    change.
     """
     generator = torch.Generator().manual_seed(seed)
     features = _features(net, observation)
@@ -188,9 +190,9 @@ def revive(net: Net, observation: Tensor, seed: int) -> None:
 
 
 def _restart(layer: nn.Conv2d | nn.Linear, inputs: Tensor, dead: Tensor, generator: torch.Generator) -> None:
-    """New weights for the dead units of a layer, positive for half of the ``inputs`` [rows, features].
+    """Reinitialize a layer's dead units so that each is positive for half of the ``inputs`` [rows, features].
 
-    They are as small as those of a new net: a head that begins with strong opinions learns its games by heart.
+    The weights are as small as those of a new network, because a head that starts with large weights overfits.
     """
     assert layer.bias is not None
     features = inputs.shape[1]
@@ -201,7 +203,7 @@ def _restart(layer: nn.Conv2d | nn.Linear, inputs: Tensor, dead: Tensor, generat
 
 
 def untrained(game: AnyGame, spec: NetSpec, seed: int) -> Net:
-    """Return the network that this seed gives, ready to play; equal seeds give equal weights on one build of torch."""
+    """Create an untrained network in evaluation mode. A seed always gives the same weights on one build of torch."""
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(seed)
         net = Net(game, spec)
@@ -222,26 +224,26 @@ def half_precision(device: torch.device) -> torch.dtype:
 
 
 def playing(net: Net, device: torch.device) -> Network:
-    """The network as a search asks it, on a GPU in half precision."""
-    copied = copy.deepcopy(net).eval()
-    for part in list(copied.modules()):
-        for name, child in part.named_children():
+    """Return an inference function for use by the search. It runs in half precision on a GPU."""
+    inference_net = copy.deepcopy(net).eval()
+    for module in list(inference_net.modules()):
+        for name, child in module.named_children():
             if isinstance(child, Convolution):
-                setattr(part, name, fuse_conv_bn_eval(child.convolution, child.norm))
-    copied = copied.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
+                setattr(module, name, fuse_conv_bn_eval(child.convolution, child.norm))
+    inference_net = inference_net.to(device, memory_format=torch.channels_last)  # type: ignore[call-overload]
     precision = half_precision(device)
 
-    def answer(observation: Array) -> tuple[Array, Array]:
+    def infer(observation: Array) -> tuple[Array, Array]:
         with torch.inference_mode(), torch.autocast(device.type, precision):
-            logits, log_scores = copied(torch.from_numpy(observation).to(device))
+            logits, log_scores = inference_net(torch.from_numpy(observation).to(device))
         return logits.float().cpu().numpy(), log_scores.float().exp().cpu().numpy()
 
-    return answer
+    return infer
 
 
 def encode(net: Net, steps: int) -> bytes:
-    """Return the bytes of a model file; ``steps`` is how many optimiser steps its weights have seen."""
-    # Contiguous copies: equal weights must give equal bytes, whatever their layout in memory.
+    """Serialize a network as a model file. ``steps`` is the number of optimizer steps that it was trained for."""
+    # Use contiguous copies so that equal weights give identical bytes regardless of their memory layout.
     weights = {name: value.detach().cpu().contiguous() for name, value in net.state_dict().items()}
     buffer = io.BytesIO()
     torch.save({"format": FORMAT, "spec": net.spec.description(), "steps": steps, "weights": weights}, buffer)
@@ -249,19 +251,19 @@ def encode(net: Net, steps: int) -> bytes:
 
 
 def save(path: Path, net: Net, steps: int) -> None:
-    """Write a model file, whole or not at all."""
+    """Write a model file atomically."""
     write_atomically(path, encode(net, steps))
 
 
 def load(path: Path, game: AnyGame) -> tuple[Net, int]:
-    """Return the network and the optimiser steps it has seen.
+    """Load a model file and return the network and the number of optimizer steps that it was trained for.
 
-    Raises WorkloadError when the file is missing, is not a model, or belongs to another game.
+    Raises WorkloadError if the file is missing, is not a valid model, or belongs to another game.
     """
     model = modelfile.read(path, game.key)
     net = untrained(game, model.spec, 0)
     try:
         net.load_state_dict({name: torch.from_numpy(weight) for name, weight in model.weights.items()})
     except RuntimeError as error:
-        raise WorkloadError(f"The weights in the model {path} do not fit its own description.") from error
+        raise WorkloadError(f"The weights in the model {path} do not match its declared architecture.") from error
     return net, model.steps

@@ -1,7 +1,7 @@
-"""Graphs in the ONNX format, written field by field: importing the onnx package takes longer than many a job.
+"""A minimal ONNX graph encoder. It avoids importing the onnx package, which takes longer than many jobs run.
 
-A message of protocol buffers is a sequence of fields: a number with the type of the value, then the value. Numbers of
-fields and types are those of ``onnx.proto``.
+A protobuf message is a sequence of fields, each encoded as a tag (field number and wire type) followed by the value.
+Field numbers and type codes come from ``onnx.proto``.
 """
 
 from __future__ import annotations
@@ -19,39 +19,39 @@ FLOAT32, INT64 = 1, 7  # TensorProto.DataType
 _NUMBERS = {"float32": FLOAT32, "int64": INT64}
 
 Value = int | str | bytes
-#: the size of each axis, or a name for a size that varies
+#: A tensor shape: the size of each axis, or a name for an axis of variable size.
 Shape = Sequence[int | str]
 
 
 class Graph:
-    """Operators in the order of their results, each named after its place."""
+    """Builds an ONNX graph. Operators are stored in the order they are added, and are named by index by default."""
 
     def __init__(self) -> None:
         self._nodes: list[bytes] = []
         self._constants: list[bytes] = []
 
     def constant(self, value: Array) -> str:
-        """Return the name of a value that is part of the graph."""
+        """Add a constant tensor to the graph and return its name."""
         name = f"constant{len(self._constants)}"
-        kept = np.ascontiguousarray(value)
-        sizes = [(1, size) for size in kept.shape]
-        self._constants.append(_message(*sizes, (2, _NUMBERS[kept.dtype.name]), (8, name), (9, kept.tobytes())))
+        array = np.ascontiguousarray(value)
+        sizes = [(1, size) for size in array.shape]
+        self._constants.append(_message(*sizes, (2, _NUMBERS[array.dtype.name]), (8, name), (9, array.tobytes())))
         return name
 
     def add(self, operator: str, *inputs: str | Array, result: str = "", **attributes: int | Sequence[int]) -> str:
-        """Return the name of an operator's result; an input is such a name, or a constant."""
+        """Add an operator and return the name of its output. Each input is a tensor name or a constant array."""
         name = result or f"node{len(self._nodes)}"
-        names = [(1, one if isinstance(one, str) else self.constant(one)) for one in inputs]
-        given = [(5, _attribute(key, value)) for key, value in attributes.items()]
-        self._nodes.append(_message(*names, (2, name), (4, operator), *given))
+        input_fields = [(1, operand if isinstance(operand, str) else self.constant(operand)) for operand in inputs]
+        attribute_fields = [(5, _attribute(key, value)) for key, value in attributes.items()]
+        self._nodes.append(_message(*input_fields, (2, name), (4, operator), *attribute_fields))
         return name
 
     def shaped(self, value: str, *shape: int) -> str:
-        """Return the name of a value with these first axes, and one more for the rest."""
+        """Reshape a tensor to the given leading axes plus one inferred axis, and return the result's name."""
         return self.add("Reshape", value, np.array([*shape, -1]))
 
     def split(self, value: str, count: int) -> list[str]:
-        """Return the names of ``count`` equal parts of a value, along its first axis."""
+        """Split a tensor into ``count`` equal parts along its first axis and return their names."""
         names = [f"node{len(self._nodes)}.{n}" for n in range(count)]
         results = [(2, name) for name in names]
         self._nodes.append(_message((1, value), *results, (4, "Split"), (5, _attribute("num_outputs", count))))
@@ -60,9 +60,9 @@ class Graph:
     def encode(
         self, inputs: Mapping[str, str], outputs: Sequence[str], shapes: Mapping[str, Shape] | None = None
     ) -> bytes:
-        """Return the bytes of a model. ``inputs`` maps names to number types; outputs with a shape are float32.
+        """Serialize the graph as an ONNX model. ``inputs`` maps names to data types; outputs with a shape are float32.
 
-        The format requires a shape for each input and output. ONNX Runtime infers those that ``shapes`` lacks.
+        The format requires a shape for each input and output, but ONNX Runtime infers shapes omitted from ``shapes``.
         """
         shapes = shapes or {}
         graph = _message(
@@ -90,7 +90,7 @@ def _value_info(name: str, number_type: int, shape: Shape | None) -> bytes:
 def _attribute(name: str, value: int | Sequence[int]) -> bytes:
     if isinstance(value, int):
         return _message((1, name), (3, value), (20, _INT))
-    return _message((1, name), *((8, one) for one in value), (20, _INTS))
+    return _message((1, name), *((8, element) for element in value), (20, _INTS))
 
 
 def _message(*fields: tuple[int, Value]) -> bytes:
@@ -109,8 +109,8 @@ def _field(number: int, value: Value) -> Iterator[bytes]:
 
 
 def _varint(value: int) -> bytes:
-    found = bytearray()
+    encoded = bytearray()
     while value > 127:
-        found.append(value & 127 | 128)
+        encoded.append(value & 127 | 128)
         value >>= 7
-    return bytes([*found, value])
+    return bytes([*encoded, value])

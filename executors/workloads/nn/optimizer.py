@@ -1,4 +1,4 @@
-"""The optimizer of the nets: Muon for the kernels of their blocks, AdamW for everything else.
+"""The training optimizer: Muon for the convolution kernels of the residual blocks, and AdamW for other parameters.
 
 torch.optim is not used because its optimizers import torch's compiler, which adds 3 s to the start of every training
 job. A fresh process that trains one step takes 7.5 CPU seconds with torch.optim.Muon and AdamW, and 4.4 with this
@@ -14,26 +14,26 @@ from typing import Any
 import torch
 from torch import Tensor
 
-#: of the means of gradients and of their squares, from step to step
+#: Per-step decay rates of the moving averages of the gradients and the squared gradients (Adam's betas).
 DECAYS = (0.9, 0.999)
 EPSILON = 1e-8
-#: how far a step turns a kernel, as a share of its length, for each unit of the learning rate
+#: Size of a Muon update relative to the kernel's norm, per unit of learning rate.
 TURN = 10.0
-#: coefficients of the polynomial that brings the singular values of a matrix near 1, and how often it is applied
+#: Coefficients and iteration count of the Newton-Schulz iteration, which moves a matrix's singular values toward 1.
 TO_ONE, TIMES = (3.4445, -4.7750, 2.0315), 5
 
 
 class Optimizer:
-    """Both, with one learning rate and one limit for the gradients of all."""
+    """Combines AdamW and Muon, with a shared learning rate and shared gradient clipping."""
 
     def __init__(self, parameters: Iterable[Tensor], kernels: Sequence[Tensor], *, weight_decay: float) -> None:
-        others = {id(kernel) for kernel in kernels}
-        rest = [parameter for parameter in parameters if id(parameter) not in others]
-        self.parts: tuple[AdamW | Muon, ...] = (AdamW(rest, weight_decay=weight_decay), Muon(kernels))
+        kernel_ids = {id(kernel) for kernel in kernels}
+        other_parameters = [parameter for parameter in parameters if id(parameter) not in kernel_ids]
+        self.parts: tuple[AdamW | Muon, ...] = (AdamW(other_parameters, weight_decay=weight_decay), Muon(kernels))
 
     @torch.no_grad()
     def step(self, learning_rate: float, clip: float) -> None:
-        """Apply the gradients, scaled down to a norm of at most ``clip``, and forget them."""
+        """Clip the gradients to a total norm of ``clip``, apply them, and then clear them."""
         parameters = [parameter for part in self.parts for parameter in part.parameters]
         for parameter in parameters:
             if parameter.grad is None:
@@ -49,13 +49,13 @@ class Optimizer:
         return [part.state() for part in self.parts]
 
     def restore(self, state: list[dict[str, Any]]) -> None:
-        """Take over a state of the same parameters; raises RuntimeError when the shapes differ."""
-        for part, own in zip(self.parts, state, strict=True):
-            part.restore(own)
+        """Load a state saved for the same parameters. Raises RuntimeError if the shapes differ."""
+        for part, part_state in zip(self.parts, state, strict=True):
+            part.restore(part_state)
 
 
 class AdamW:
-    """Loshchilov and Hutter, "Decoupled weight decay regularization" (ICLR 2019), algorithm 2."""
+    """AdamW, as in Loshchilov and Hutter, "Decoupled weight decay regularization" (ICLR 2019), algorithm 2."""
 
     def __init__(self, parameters: Sequence[Tensor], *, weight_decay: float) -> None:
         self.parameters = list(parameters)
@@ -65,16 +65,16 @@ class AdamW:
         self.squares = [torch.zeros_like(parameter) for parameter in self.parameters]
 
     def step(self, learning_rate: float, scale: float) -> None:
-        """Apply the gradients, each times ``scale``."""
-        first, second = DECAYS
+        """Update the parameters, using their gradients multiplied by ``scale``."""
+        beta1, beta2 = DECAYS
         self.steps += 1
-        rate = learning_rate / (1 - first**self.steps)
-        correction = (1 - second**self.steps) ** 0.5
+        rate = learning_rate / (1 - beta1**self.steps)
+        correction = (1 - beta2**self.steps) ** 0.5
         for parameter, mean, square in zip(self.parameters, self.means, self.squares, strict=True):
             assert parameter.grad is not None
             gradient = parameter.grad * scale
-            mean.mul_(first).add_(gradient, alpha=1 - first)
-            square.mul_(second).addcmul_(gradient, gradient, value=1 - second)
+            mean.mul_(beta1).add_(gradient, alpha=1 - beta1)
+            square.mul_(beta2).addcmul_(gradient, gradient, value=1 - beta2)
             parameter.mul_(1 - learning_rate * self.weight_decay)
             parameter.addcdiv_(mean, (square.sqrt() / correction).add_(EPSILON), value=-rate)
 
@@ -88,10 +88,11 @@ class AdamW:
 
 
 class Muon:
-    """Jordan et al., "Muon: an optimizer for hidden layers in neural networks" (2024).
+    """Muon, as in Jordan et al., "Muon: an optimizer for hidden layers in neural networks" (2024).
 
-    It moves a matrix equally far in all its directions, however small their gradients are. A normalisation follows each
-    kernel, so only the direction of a kernel matters: a step turns it, and its length stays.
+    Muon orthogonalizes each update, so a matrix moves equally far in every direction regardless of gradient size. Each
+    kernel is followed by batch normalization, so only its direction matters. A step therefore rotates the kernel and
+    preserves its norm.
     """
 
     def __init__(self, parameters: Sequence[Tensor]) -> None:
@@ -99,15 +100,15 @@ class Muon:
         self.means = [torch.zeros_like(parameter) for parameter in self.parameters]
 
     def step(self, learning_rate: float, scale: float) -> None:
-        """Apply the gradients, each times ``scale``."""
-        first = DECAYS[0]
+        """Update the parameters, using their gradients multiplied by ``scale``."""
+        momentum = DECAYS[0]
         for parameter, mean in zip(self.parameters, self.means, strict=True):
             assert parameter.grad is not None
             gradient = parameter.grad * scale
-            mean.mul_(first).add_(gradient, alpha=1 - first)
-            length = torch.linalg.vector_norm(parameter)
-            parameter.add_(levelled(gradient.lerp(mean, first)) * length, alpha=-TURN * learning_rate)
-            parameter.mul_(length / torch.linalg.vector_norm(parameter))
+            mean.mul_(momentum).add_(gradient, alpha=1 - momentum)
+            kernel_norm = torch.linalg.vector_norm(parameter)
+            parameter.add_(levelled(gradient.lerp(mean, momentum)) * kernel_norm, alpha=-TURN * learning_rate)
+            parameter.mul_(kernel_norm / torch.linalg.vector_norm(parameter))
 
     def state(self) -> dict[str, Any]:
         return {"means": self.means}
@@ -117,21 +118,21 @@ class Muon:
 
 
 def levelled(gradient: Tensor) -> Tensor:
-    """The gradient with nearly equal singular values, as a matrix of outputs by inputs, and a length of 1."""
+    """Approximately orthogonalize a gradient, viewed as an [outputs, inputs] matrix, and scale it to unit norm."""
     matrix = _unit(gradient.flatten(1))
-    one, three, five = TO_ONE
+    linear, cubic, quintic = TO_ONE
     for _ in range(TIMES):
         square = matrix @ matrix.T
-        matrix = one * matrix + (three * square + five * square @ square) @ matrix
+        matrix = linear * matrix + (cubic * square + quintic * square @ square) @ matrix
     return _unit(matrix).view_as(gradient)
 
 
 def _unit(matrix: Tensor) -> Tensor:
-    # An untrained net has gradients of zero at first.
-    found: Tensor = matrix / (torch.linalg.vector_norm(matrix) + EPSILON)
-    return found
+    # EPSILON prevents division by zero, since an untrained network initially has zero gradients.
+    normalized: Tensor = matrix / (torch.linalg.vector_norm(matrix) + EPSILON)
+    return normalized
 
 
-def _copy(state: Sequence[Tensor], mine: Sequence[Tensor]) -> None:
-    for tensor, value in zip(mine, state, strict=True):
+def _copy(state: Sequence[Tensor], destinations: Sequence[Tensor]) -> None:
+    for tensor, value in zip(destinations, state, strict=True):
         tensor.copy_(value)
