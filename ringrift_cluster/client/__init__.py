@@ -1,4 +1,4 @@
-"""Python client of a cluster. One address is enough: it finds the leader and the other nodes.
+"""Python client for a cluster. Given one node's address, it finds the leader and the other nodes.
 
     from ringrift_cluster.client import Client, NewWork
 
@@ -6,13 +6,13 @@
         added = cluster.work_add(NewWork(work_type="selfplay", config="hex8_2p", template="selfplay"))
         print(cluster.why(added.work_id).sentence)
 
-operations   the requests of the API, each written once for both clients
-session      finds the leader and decides when a request is retried
-client       Client and AsyncClient, which send them
-sockets      connections of Client; `through_httpx` has those of AsyncClient and of other transports
-errors       what a call raises
+operations   API requests, each defined once for both clients
+session      leader discovery and retry logic
+client       Client and AsyncClient, which send the requests
+sockets      HTTP connections for Client; `through_httpx` serves AsyncClient and custom transports
+errors       exceptions raised by client methods
 
-The types of all arguments can be imported from here.
+All argument types can be imported from this package.
 """
 
 from ringrift_cluster.client.client import AsyncClient, Client

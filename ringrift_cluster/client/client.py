@@ -1,4 +1,4 @@
-"""The blocking and the asynchronous client: both perform the steps of the same requests."""
+"""The blocking and asynchronous clients. Both execute the same request flows (see `session`)."""
 
 from __future__ import annotations
 
@@ -26,17 +26,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: a quiet log may say nothing for a long time; the server ends streams itself
+#: Read timeout for streams. It is long because a job log can be idle for a while, and the server closes streams itself.
 QUIET_S = 90.0
 
 
 def _trust(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | None:
-    """Whom to trust: the cluster's authority, else the public ones; None where no address needs it. Raises TlsError."""
+    """Return a TLS context that trusts the cluster CA if `ca` is given, and the public CAs otherwise.
+
+    Returns None if there is no `ca` and no address uses HTTPS. Raises TlsError.
+    """
     if ca is not None:
         from ringrift_cluster.security.trust import simple_context
 
-        if (simple := simple_context(ca)) is not None:
-            return simple
+        if (context := simple_context(ca)) is not None:
+            return context
         from ringrift_cluster.security.tls import client_context
 
         return client_context(ca)
@@ -48,19 +51,19 @@ def _trust(addresses: str | Sequence[str], ca: Path | None) -> ssl.SSLContext | 
 
 
 def _start(flow: Callable[..., T], client: Client | AsyncClient, *args: Any, **kwargs: Any) -> T:
-    """Call a flow. Raises TypeError, which names the known parameters where one is unknown."""
+    """Call a flow function. For an unknown keyword argument, raise a TypeError that suggests valid parameters."""
     try:
         return flow(client, *args, **kwargs)
     except TypeError as error:
-        _, *known = signature(flow).parameters
-        unknown = next((name for name in kwargs if name not in known), None)
-        if unknown is None:
+        _, *parameters = signature(flow).parameters
+        unknown_name = next((name for name in kwargs if name not in parameters), None)
+        if unknown_name is None:
             raise
         from executors.text.suggestions import known_names
         from ringrift_cluster.compat.names import FIELDS
 
-        near = known_names(unknown, known, FIELDS.get(unknown, ()))
-        raise TypeError(f"{flow.__name__}() has no parameter {unknown!r}{near}") from error
+        suggestion = known_names(unknown_name, parameters, FIELDS.get(unknown_name, ()))
+        raise TypeError(f"{flow.__name__}() has no parameter {unknown_name!r}{suggestion}") from error
 
 
 def _stream_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
@@ -71,15 +74,16 @@ def _stream_method(flow: Callable[..., StreamFlow[Any]]) -> Callable[..., Any]:
 
 
 class Client(Operations, Blocking):
-    """A cluster, blocking.
+    """A blocking client for the cluster API.
 
         with Client("a:8770,b:8770,c:8770") as cluster:
             cluster.work_add(NewWork(work_type="selfplay", config="hex8_2p"))
 
-    Addresses are URLs or host:port; `ca` is the file of the cluster's authority where it speaks TLS. Calls raise
-    ClientError; `timeout_s` bounds a request, `retry_s` a call. HTTP_PROXY and its like are for the web and are not
-    used here; a `transport` may go through a proxy, which then reads the token.
-    Not to be shared between threads.
+    Each address is a URL or host:port. If the cluster uses TLS, `ca` is the path of its CA certificate. `timeout_s`
+    limits a single request, and `retry_s` limits a call including its retries. Methods raise ClientError.
+
+    Proxy variables such as HTTP_PROXY are ignored. To use a proxy, pass a `transport`; the proxy can then read the
+    token. The client is not thread-safe.
     """
 
     def __init__(
@@ -94,8 +98,8 @@ class Client(Operations, Blocking):
         transport: httpx.BaseTransport | None = None,
     ) -> None:
         self.session = Session(addresses, token=token, timeout_s=timeout_s, retry_s=retry_s, contact_s=contact_s)
-        trust = _trust(addresses, ca)
-        self._http: Sockets | Transported = Sockets(trust)
+        tls_context = _trust(addresses, ca)
+        self._http: Sockets | Transported = Sockets(tls_context)
         if transport is not None:
             from ringrift_cluster.client.through_httpx import Transported
 
@@ -122,7 +126,7 @@ class Client(Operations, Blocking):
     stream_method = staticmethod(_stream_method)
 
     def run(self, flow: Flow[T]) -> T:
-        """Perform the steps of a flow and return its result."""
+        """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
             while True:
@@ -140,12 +144,12 @@ class Client(Operations, Blocking):
                 except BrokenSocket as error:
                     return error.failed
             case Wait():
-                time.sleep(step.seconds)  # the back-off itself, in the blocking client; nothing is polled
+                time.sleep(step.seconds)  # This is the retry backoff, not a polling loop.
                 return None
-        raise TypeError(f"{type(step).__name__} is a step of streams")
+        raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
 
     def stream(self, flow: StreamFlow[T]) -> Iterator[T]:
-        """Perform the steps of a flow and yield what it emits."""
+        """Execute the steps of a streaming flow and yield the values that it emits."""
         response: SocketResponse | Response | None = None
         chunks: Iterator[bytes] = iter(())
         reply: object = None
@@ -182,7 +186,7 @@ class Client(Operations, Blocking):
 
 
 class AsyncClient(Operations, Asynchronous):
-    """The same cluster, awaiting: every method of Client, to be awaited or iterated with `async for`."""
+    """An asynchronous client with the same methods as Client. Await them, or iterate over streams with `async for`."""
 
     def __init__(
         self,
@@ -221,7 +225,7 @@ class AsyncClient(Operations, Asynchronous):
     stream_method = staticmethod(_stream_method)
 
     async def run(self, flow: Flow[T]) -> T:
-        """Perform the steps of a flow and return its result."""
+        """Execute the steps of a request flow and return its result."""
         try:
             step = next(flow)
             while True:
@@ -241,14 +245,14 @@ class AsyncClient(Operations, Asynchronous):
                 except BrokenSocket as error:
                     return error.failed
             case Wait():
-                import asyncio  # not at the top: the command line uses the blocking client alone and starts faster
+                import asyncio  # Imported lazily to speed up the CLI, which uses only the blocking client.
 
                 await asyncio.sleep(step.seconds)
                 return None
-        raise TypeError(f"{type(step).__name__} is a step of streams")
+        raise TypeError(f"{type(step).__name__} steps are valid only in streaming flows")
 
     async def stream(self, flow: StreamFlow[T]) -> AsyncIterator[T]:
-        """Perform the steps of a flow and yield what it emits."""
+        """Execute the steps of a streaming flow and yield the values that it emits."""
         response: AsyncResponse | None = None
         chunks: AsyncIterator[bytes] | None = None
         reply: object = None

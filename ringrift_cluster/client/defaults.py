@@ -1,4 +1,4 @@
-"""Where commands find the cluster, and as whom they ask, unless the command line says it."""
+"""The default cluster address and credentials that CLI commands use when no options specify them."""
 
 from __future__ import annotations
 
@@ -8,32 +8,36 @@ from dataclasses import dataclass
 from pathlib import Path
 
 DEFAULT_API = "http://127.0.0.1:8770"
-#: variables with a token; the same with _FILE at the end name a file with one
+#: Environment variables that hold a token. With the suffix _FILE, each holds the path of a token file instead.
 TOKEN_VARIABLES = ["RINGRIFT_AUTH_TOKEN", "RINGRIFT_CLUSTER_AUTH_TOKEN"]
-#: variables that say which cluster commands ask, and as whom
+#: Environment variables that select the cluster and the credentials for CLI commands.
 OF_COMMANDS = ("RINGRIFT_API", "RINGRIFT_TLS_CA", *TOKEN_VARIABLES, *(f"{name}_FILE" for name in TOKEN_VARIABLES))
 
 
 def why_elsewhere() -> str:
-    """What to say of a new cluster in a shell whose variables lead commands to another one; empty in any other."""
-    others = [name for name in OF_COMMANDS if os.environ.get(name)]
-    return f"this shell's commands ask another cluster; for this one: unset {' '.join(others)}" if others else ""
+    """Return a warning if environment variables point commands at another cluster, or an empty string otherwise."""
+    variables = [name for name in OF_COMMANDS if os.environ.get(name)]
+    return (
+        f"commands in this shell connect to another cluster; to use the new cluster, run: unset {' '.join(variables)}"
+        if variables
+        else ""
+    )
 
 
 @dataclass(frozen=True)
 class OwnCluster:
-    """The directory in which `fleet create` keeps the operator's files of a cluster. Commands find it by them."""
+    """The directory where `fleet create` stores a cluster's addresses and credentials for use by later commands."""
 
     folder: Path
 
     @classmethod
     def here(cls) -> OwnCluster:
-        """That of this user. Raises RuntimeError for a user without a home directory."""
+        """Return the current user's cluster directory. Raises RuntimeError if the user has no home directory."""
         return cls(Path(os.environ.get("RINGRIFT_HOME") or "~/.config/ringrift").expanduser())
 
     @property
     def certs(self) -> Path:
-        """The authority and the certificates, as `certs --dir` takes them."""
+        """The directory with the CA and the certificates, in the layout that `certs --dir` expects."""
         return self.folder / "certs"
 
     @property
@@ -42,7 +46,7 @@ class OwnCluster:
 
     @property
     def browser_ca(self) -> Path:
-        """The authority for browsers, which can vouch for the voters alone."""
+        """The CA certificate for browsers, which is valid only for the voters."""
         return self.folder / "browser.crt"
 
     @property
@@ -51,37 +55,37 @@ class OwnCluster:
 
     @property
     def token(self) -> Path:
-        """The operator's token."""
+        """The file that contains the operator's token."""
         return self.folder / "token"
 
     @property
     def voters(self) -> Path:
-        """The list of the voters; it is there from the moment in which the first of them may run."""
+        """The file that lists the voters. It is written before the first voter starts."""
         return self.folder / "voters"
 
     @property
     def api(self) -> Path:
-        """The addresses of the voters; it is there once they run, and from then on commands ask them."""
+        """The file with the voters' API addresses, which commands use. It is written once the voters are running."""
         return self.folder / "api"
 
     def addresses(self) -> str:
-        """Empty while there is no cluster."""
+        """Return the saved API addresses, or an empty string if no cluster has been created."""
         try:
             return self.api.read_text(encoding="utf-8").strip()
         except OSError:
             return ""
 
     def keep_addresses(self, urls: Iterable[str]) -> None:
-        """Have commands ask these nodes from now on. Raises OSError."""
-        draft = self.api.with_suffix(".new")
-        draft.write_text(",".join(urls), encoding="utf-8")
-        draft.replace(self.api)
+        """Save the API addresses that commands connect to by default. Raises OSError."""
+        temporary_path = self.api.with_suffix(".new")
+        temporary_path.write_text(",".join(urls), encoding="utf-8")
+        temporary_path.replace(self.api)
 
 
 def own_cluster() -> OwnCluster | None:
-    """The cluster that was made here, if there is one."""
+    """Return the cluster that this user created with `fleet create`, or None if there is none."""
     try:
-        found = OwnCluster.here()
+        cluster = OwnCluster.here()
     except RuntimeError:
         return None
-    return found if found.addresses() else None
+    return cluster if cluster.addresses() else None

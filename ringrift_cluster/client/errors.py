@@ -1,4 +1,4 @@
-"""Exceptions of the client. Each has the problem document of the answer."""
+"""Client exceptions. Each carries the problem document (the structured error) of the response."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from ringrift_cluster.protocol.problems import ProblemDocument, read_problem
 
 
 class ClientError(Exception):
-    """Base class. `code` is for programs, the text for people."""
+    """Base class for client errors. `code` is machine-readable, and the message is human-readable."""
 
     def __init__(self, problem: ProblemDocument) -> None:
         super().__init__(problem.detail or problem.title or problem.code)
@@ -17,24 +17,24 @@ class ClientError(Exception):
         return self.problem.code
 
 
-class Unreachable(ClientError):  # noqa: N818 - these are answers
-    """No node answered; nothing was changed."""
+class Unreachable(ClientError):  # noqa: N818  # The names describe request outcomes.
+    """No node responded. Nothing was changed."""
 
 
 class OutcomeUnknown(ClientError):  # noqa: N818
-    """The change may or may not have taken effect; repeat it under the same id."""
+    """The write may or may not have been applied. Retry it with the same ID."""
 
 
 class Unavailable(ClientError):  # noqa: N818
-    """Not possible now (no leader, too busy, not ready); nothing was changed."""
+    """The cluster is temporarily unavailable (no leader, overloaded or not ready). Nothing was changed."""
 
 
 class NotFound(ClientError):  # noqa: N818
-    """There is no such item, node or setting."""
+    """The requested work item, node or setting does not exist."""
 
 
 class Conflict(ClientError):  # noqa: N818
-    """The present state does not permit the change: other content, a newer fence, another status."""
+    """The write conflicts with the current state: different content, a newer fencing token or another status."""
 
 
 class Invalid(ClientError):  # noqa: N818
@@ -42,11 +42,11 @@ class Invalid(ClientError):  # noqa: N818
 
 
 class Unauthorized(ClientError):  # noqa: N818
-    """The token is missing, unknown, ended, or does not permit this."""
+    """The token is missing, unknown, expired or revoked, or does not permit the operation."""
 
 
 class Refused(ClientError):  # noqa: N818
-    """Refused for another reason; `code` says which."""
+    """The request was rejected for a reason that no other exception covers. `code` identifies the reason."""
 
 
 _BY_STATUS: dict[int, type[ClientError]] = {
@@ -67,13 +67,13 @@ _BY_STATUS: dict[int, type[ClientError]] = {
 
 
 def problem_of(status: int, body: bytes) -> ProblemDocument:
-    """Read a problem document; any other body becomes one."""
-    found = read_problem(body)
-    if found.code:
-        return found
-    return ProblemDocument("unexpected", f"the node answered {status} without saying why", status)
+    """Parse a response body as a problem document. Return a generic problem if the body is not one."""
+    problem = read_problem(body)
+    if problem.code:
+        return problem
+    return ProblemDocument("unexpected", f"the node returned HTTP {status} without an error description", status)
 
 
 def error_of(problem: ProblemDocument) -> ClientError:
-    """The exception for the status of a problem document."""
+    """Return the exception that corresponds to a problem document's HTTP status."""
     return _BY_STATUS.get(problem.status, Refused)(problem)

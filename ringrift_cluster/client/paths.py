@@ -1,10 +1,10 @@
-"""Paths of the API for names that may have any characters."""
+"""Builds API paths for resource names that may contain arbitrary characters."""
 
 from __future__ import annotations
 
 from urllib.parse import quote
 
-#: first segments of the paths of the API
+#: The first segment of every API path.
 PAGES = frozenset(
     {
         "abtest",
@@ -56,7 +56,7 @@ PAGES = frozenset(
         "workload",
     }
 )
-#: paths under /work that may also be the id of an item; a tilde before it means the item
+#: Routes under /work that are also valid work item IDs. An item with such an ID is addressed with a `~` prefix.
 OF_WORK = frozenset(
     {
         "claim",
@@ -76,10 +76,10 @@ OF_WORK = frozenset(
 
 
 def path_of(table: str, name: str) -> str:
-    """The path `/work/sp-1` for the table `work` and the name `sp-1`.
+    """Return the API path of a resource, such as `/work/sp-1` for the table `work` and the name `sp-1`.
 
-    In a name such as `x/../y` the slashes are escaped, or a proxy would make `y` of it.
+    Slashes are escaped in a name such as `x/../y`, because a proxy would otherwise normalize it to `y`.
     """
-    whole = any(part in ("", ".", "..") for part in name.split("/"))
-    mark = "~" if table == "work" and name in OF_WORK else ""
-    return f"/{table}/{mark}{quote(name, safe=':@+' if whole else ':@+/')}"
+    escape_slashes = any(part in ("", ".", "..") for part in name.split("/"))
+    prefix = "~" if table == "work" and name in OF_WORK else ""
+    return f"/{table}/{prefix}{quote(name, safe=':@+' if escape_slashes else ':@+/')}"

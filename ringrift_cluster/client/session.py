@@ -1,7 +1,7 @@
-"""Finds the leader and decides when a request is retried, without touching a socket.
+"""Leader discovery and retry logic, independent of network I/O.
 
-Requests are generators ("flows") that yield steps and are sent their replies. `Client` and `AsyncClient` perform the
-steps, so both decide alike.
+Each request is a generator (a "flow") that yields I/O steps and receives their replies. `Client` and `AsyncClient`
+execute the steps, so both clients behave identically.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 
 class Send(Struct, frozen=True):
-    """Make one request and read the whole answer. Reply: Answer or Failed."""
+    """A step that sends a request and reads the whole response. The reply is Answer or Failed."""
 
     method: str
     url: str
@@ -41,23 +41,23 @@ class Send(Struct, frozen=True):
 
 
 class Open(Struct, frozen=True):
-    """Make one request and keep its answer open. Reply: Answer (without the body if it is 200) or Failed."""
+    """A step that opens a streaming response. The reply is Answer (with no body if the status is 200) or Failed."""
 
     request: Send
 
 
 class Next(Struct, frozen=True):
-    """Read more of the open answer. Reply: bytes, None at the end, or Failed."""
+    """A step that reads the next chunk of the open response. The reply is bytes, None at the end, or Failed."""
 
 
 class Wait(Struct, frozen=True):
-    """Wait. Reply: None."""
+    """A step that sleeps for `seconds`. The reply is None."""
 
     seconds: float
 
 
 class Emit(Struct, Generic[T], frozen=True):
-    """Give one value to the caller. Reply: None."""
+    """A step that yields one value to the caller of a streaming method. The reply is None."""
 
     value: T
 
@@ -69,33 +69,33 @@ class Answer(Struct, frozen=True):
 
 
 class Failed(Struct, frozen=True):
-    """No answer came. `sent` is false if the request certainly did not arrive."""
+    """A request that received no response. `sent` is false if the request definitely did not reach the node."""
 
     reason: str
     sent: bool
 
 
 Step = Send | Open | Next | Wait | Emit[Any]
-#: a request of the API as a generator: it yields steps, is sent their replies and returns the result
+#: An API request as a generator, which yields steps, receives their replies and returns the result.
 Flow = Generator[Step, Any, T]
-#: one that emits its result in parts
+#: A streaming API request, which emits its results incrementally.
 StreamFlow = Generator[Send | Open | Next | Wait | Emit[T], Any, None]
 
-#: status codes after which the same request is sent again
+#: HTTP status codes after which a request is retried.
 _RETRIED = frozenset({429, 502, 503, 504})
 _MAX_PAUSE_S = 2.0
 _BACKOFF = Backoff(0.05, _MAX_PAUSE_S)
-#: how long a read waits until the node has the changes of this session
+#: How long a read waits for the node to apply this session's earlier writes.
 _CATCH_UP_S = 5.0
-#: an unreachable leader is avoided for so long
+#: How long an unreachable leader is avoided.
 _AVOID_S = 10.0
 
 
 class Session:
-    """The addresses of a cluster, the leader, and the last change made through this client.
+    """Tracks a client's node addresses, the current leader, and the log index of the client's last write.
 
-    `timeout_s` bounds one request, `retry_s` all attempts of one call together, `contact_s` those before any node ever
-    answered. Every change has an id, so that repeating it is safe.
+    `timeout_s` limits a single request, and `retry_s` limits a call including its retries. `contact_s` replaces
+    `retry_s` until a node has responded for the first time. Every write carries a request ID, so retrying it is safe.
     """
 
     def __init__(
@@ -110,8 +110,13 @@ class Session:
         rng: random.Random | None = None,
         new_id: Callable[[], str] = lambda: uuid.uuid4().hex,
     ) -> None:
-        given = [addresses] if isinstance(addresses, str) else list(addresses)
-        self._addresses = [base_url(address) for one in given for address in one.split(",") if address.strip()]
+        address_lists = [addresses] if isinstance(addresses, str) else list(addresses)
+        self._addresses = [
+            base_url(address)
+            for address_list in address_lists
+            for address in address_list.split(",")
+            if address.strip()
+        ]
         if not self._addresses:
             raise ValueError("a client needs at least one address, such as http://127.0.0.1:8770")
         try:
@@ -126,58 +131,59 @@ class Session:
         self._rng = rng or random.Random()
         self.new_id = new_id
         self.leader_url: str | None = None
-        #: changes go there too; at an address that this client was not given they might wait in vain, and any node
-        #: passes them on
+        #: Whether writes are sent directly to the leader. A leader address that this client was not configured with may
+        #: be unreachable, and any node can forward writes.
         self._is_direct = False
-        #: log index of the last change of this session; later reads show at least that
+        #: Raft log index of this session's last write. Later reads reflect at least this index.
         self.written = 0
         self._avoid_leader_until = 0.0
-        #: since when the present call waits for an answer, None without one; and the last reason
+        #: When the current call started waiting for a response (None if it is not waiting), and the latest error.
         self.waits_since: float | None = None
         self.trouble = ""
 
-    # One call
+    # Requests
 
     def get(self, path: str, kind: type[T], query: Struct | None = None, **params: object) -> Flow[T]:
-        """Read from the node that answered last. The answer includes the changes of this session.
+        """Read from the node that responded last. The response reflects this session's earlier writes.
 
-        Of a list as many rows as were asked for: a node ends a page early where few rows fit.
+        For a list, fetch further pages until the requested limit is reached, because a node may return a short page
+        when few records match.
         """
-        found: Any = yield from self._get(path, kind, query, params)
-        while isinstance(query, Cursor) and found.next and (left := query.limit - _rows_in(found)) > 0:
-            rest = replace(query, after=found.next, limit=left)
-            found = _joined(found, (yield from self._get(path, kind, rest, params)))
-        return cast(T, found)
+        result: Any = yield from self._get(path, kind, query, params)
+        while isinstance(query, Cursor) and result.next and (remaining := query.limit - _rows_in(result)) > 0:
+            next_query = replace(query, after=result.next, limit=remaining)
+            result = _joined(result, (yield from self._get(path, kind, next_query, params)))
+        return cast(T, result)
 
     def _get(self, path: str, kind: type[T], query: Struct | None, params: Mapping[str, object]) -> Flow[T]:
-        asked = _query(query, params)
-        patience_s = float(getattr(query, "wait", 0.0))
+        query_params = _query(query, params)
+        wait_s = float(getattr(query, "wait", 0.0))
         if isinstance(query, View) and self.written > query.index:
-            patience_s = max(patience_s, _CATCH_UP_S)
-            asked |= {"index": str(self.written), "wait": str(patience_s)}
-        answer = yield from self.ask("GET", path, params=asked, timeout_s=patience_s)
-        return _decode(answer, kind)
+            wait_s = max(wait_s, _CATCH_UP_S)
+            query_params |= {"index": str(self.written), "wait": str(wait_s)}
+        response = yield from self.ask("GET", path, params=query_params, timeout_s=wait_s)
+        return _decode(response, kind)
 
     def get_of_leader(self, path: str, kind: type[T]) -> Flow[T]:
-        """Read what the leader alone can say."""
+        """Send a read request that only the leader can serve."""
         yield from self._find_leader()
         return _decode((yield from self.ask("GET", path, at_leader=True)), kind)
 
     def command(self, path: str, body: object) -> Flow[Outcome]:
-        """Make a change whose answer is its result alone."""
+        """Send a write whose response contains only an Outcome."""
         return self.change(path, Outcome, body)
 
     def change(
         self, path: str, kind: type[T], body: object, *, method: str = "POST", request_id: str = "", retry: bool = True
     ) -> Flow[T]:
-        """Make a change through the leader, if it is known. Repeated under the same id until the outcome is known."""
+        """Send a write to the leader, if known. Retries reuse the request ID, so the write is applied at most once."""
         yield from self._find_leader()
         headers = {"content-type": "application/json", "request-id": request_id or self.new_id()}
         encoded = msgspec.json.encode(body)
-        answer = yield from self.ask(method, path, body=encoded, headers=headers, write=True, retry=retry)
-        index = answer.headers.get("ringrift-index", "")
+        response = yield from self.ask(method, path, body=encoded, headers=headers, write=True, retry=retry)
+        index = response.headers.get("ringrift-index", "")
         self.written = max(self.written, int(index) if index.isdecimal() else 0)
-        return _decode(answer, kind)
+        return _decode(response, kind)
 
     def ask(
         self,
@@ -193,33 +199,35 @@ class Session:
         opens: bool = False,
         timeout_s: float = 0.0,
     ) -> Flow[Answer]:
-        """Send a request, again after errors that may pass. `opens`: its answer is a stream. Raises ClientError."""
-        started = self._clock()
-        self.waits_since = self.waits_since or started
+        """Send a request and retry on transient errors. Set `opens` for a streaming response. Raises ClientError."""
+        start_time = self._clock()
+        self.waits_since = self.waits_since or start_time
         pauses = _BACKOFF.pauses()
-        unknown: ProblemDocument | None = None
+        ambiguous_problem: ProblemDocument | None = None
         while True:
-            base = self._target(at_leader or (write and self._is_direct))
-            send = Send(method, base + path, params or {}, body, self._headers(headers), self._timeout_s + timeout_s)
-            answer = yield Open(send) if opens else send
-            problem = self._problem_of(base, answer)
+            node_url = self._target(at_leader or (write and self._is_direct))
+            send = Send(
+                method, node_url + path, params or {}, body, self._headers(headers), self._timeout_s + timeout_s
+            )
+            response = yield Open(send) if opens else send
+            problem = self._problem_of(node_url, response)
             if problem is None:
-                return answer  # type: ignore[no-any-return]  # the reply to Send
-            may_pass = isinstance(answer, Failed) or answer.status in _RETRIED
-            if (isinstance(answer, Failed) and answer.sent) or problem.status == 504:
-                unknown = problem
-            again = may_pass and (retry or (opens and isinstance(answer, Failed) and not answer.sent))
-            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after(answer))
-            if not again or self._clock() + wait_s > started + self._patience_s():
-                if unknown is not None and write and may_pass:
-                    raise OutcomeUnknown(unknown)
-                raise Unreachable(problem) if isinstance(answer, Failed) else error_of(problem)
+                return response  # type: ignore[no-any-return]  # The reply to Send is an Answer.
+            is_transient = isinstance(response, Failed) or response.status in _RETRIED
+            if (isinstance(response, Failed) and response.sent) or problem.status == 504:
+                ambiguous_problem = problem
+            should_retry = is_transient and (retry or (opens and isinstance(response, Failed) and not response.sent))
+            wait_s = self._rng.uniform(0.5, 1.0) * max(next(pauses), _retry_after(response))
+            if not should_retry or self._clock() + wait_s > start_time + self._patience_s():
+                if ambiguous_problem is not None and write and is_transient:
+                    raise OutcomeUnknown(ambiguous_problem)
+                raise Unreachable(problem) if isinstance(response, Failed) else error_of(problem)
             yield Wait(wait_s)
 
     def open(self, path: str, params: Mapping[str, str], body: bytes | None = None) -> Flow[None]:
-        """Open a stream at any node. One with a body starts something, so it is not repeated after it was sent.
+        """Open a stream on any node. Raises ClientError.
 
-        Raises ClientError.
+        A request with a body has side effects, so it is not retried once it has been sent.
         """
         method, headers = ("GET", None) if body is None else ("POST", {"content-type": "application/json"})
         yield from self.ask(method, path, params=params, body=body, headers=headers, retry=body is None, opens=True)
@@ -227,65 +235,65 @@ class Session:
     def _patience_s(self) -> float:
         return self._retry_s if self._answered else self._contact_s
 
-    # Which node
+    # Node selection
 
     def _target(self, at_leader: bool) -> str:
         return self.leader_url if at_leader and self.leader_url else self._addresses[0]
 
     def _leader_at(self, address: str | None) -> str | None:
-        """The URL of the leader that a node named; None if it would give up TLS."""
+        """Return the URL for a reported leader address, or None if it is invalid or would downgrade from TLS."""
         try:
-            named = base_url(address) if address else None
+            url = base_url(address) if address else None
         except ValueError:
             return None
-        secure = all(known.startswith("https://") for known in self._addresses)
-        return None if named and secure and not named.startswith("https://") else named
+        uses_tls = all(node_url.startswith("https://") for node_url in self._addresses)
+        return None if url and uses_tls and not url.startswith("https://") else url
 
     def _find_leader(self) -> Flow[None]:
-        """A call begins: ask the nodes in turn for the leader's address, unless it is known.
+        """Mark the start of a call and, if the leader is unknown, query the nodes in turn for its address.
 
-        Without one, any node forwards the change.
+        If no leader is found, the write goes to any node, which forwards it.
         """
         self.waits_since = self._clock()
         if self.leader_url is not None or self._clock() < self._avoid_leader_until:
             return
         for _ in range(len(self._addresses)):
-            answer = yield Send(
+            response = yield Send(
                 "GET", f"{self._addresses[0]}/election/leader", headers=self._headers(None), timeout_s=3.0
             )
-            self._answered |= isinstance(answer, Answer)
-            if isinstance(answer, Answer) and answer.status == 200:
-                leader = _decode(answer, Leader)
+            self._answered |= isinstance(response, Answer)
+            if isinstance(response, Answer) and response.status == 200:
+                leader = _decode(response, Leader)
                 self.leader_url = self._addresses[0] if leader.is_leader else self._leader_at(leader.address)
                 self._is_direct = self.leader_url in self._addresses
-                self.trouble = "" if leader.address else f"{self._addresses[0]} knows of no leader"
+                self.trouble = "" if leader.address else f"{self._addresses[0]} reports that there is no leader"
                 return
             self._rotate()
 
-    def _problem_of(self, base: str, answer: Answer | Failed) -> ProblemDocument | None:
-        """The problem of an answer, None if it is good."""
-        problem = self._check(base, answer)
+    def _problem_of(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
+        """Update the session's status from a response and return its problem document, or None on success."""
+        problem = self._check(node_url, response)
         self.trouble = problem.detail if problem else ""
-        if isinstance(answer, Answer) and answer.status not in _RETRIED:
+        if isinstance(response, Answer) and response.status not in _RETRIED:
             self.waits_since = None
         return problem
 
-    def _check(self, base: str, answer: Answer | Failed) -> ProblemDocument | None:
-        self._answered |= isinstance(answer, Answer) or answer.sent
-        if isinstance(answer, Answer) and answer.status < 300:
+    def _check(self, node_url: str, response: Answer | Failed) -> ProblemDocument | None:
+        self._answered |= isinstance(response, Answer) or response.sent
+        if isinstance(response, Answer) and response.status < 300:
             return None
-        if isinstance(answer, Failed):
-            self._avoid(base)
-            said = "did not answer" if answer.sent else "cannot be reached"
-            return ProblemDocument("unreachable", f"{base} {said}: {answer.reason}", 0, "No answer")
-        problem = problem_of(answer.status, answer.body)
-        if answer.status in _RETRIED:
-            hint = _hint(answer.body)
-            if hint and self._clock() >= self._avoid_leader_until:
-                self.leader_url, self._is_direct = self._leader_at(hint), True
+        if isinstance(response, Failed):
+            self._avoid(node_url)
+            failure = "did not respond" if response.sent else "cannot be reached"
+            return ProblemDocument("unreachable", f"{node_url} {failure}: {response.reason}", 0, "No response")
+        problem = problem_of(response.status, response.body)
+        if response.status in _RETRIED:
+            leader_address = _hint(response.body)
+            if leader_address and self._clock() >= self._avoid_leader_until:
+                self.leader_url, self._is_direct = self._leader_at(leader_address), True
             else:
-                # It names no leader, or one that cannot be reached. Another node may know more.
-                self._avoid(base)
+                # This node reported no leader, or an unreachable one. Another node may have newer information.
+                self._avoid(node_url)
         return problem
 
     def _avoid(self, base: str) -> None:
@@ -299,55 +307,57 @@ class Session:
     def _rotate(self) -> None:
         self._addresses.append(self._addresses.pop(0))
 
-    def _headers(self, more: Mapping[str, str] | None) -> dict[str, str]:
+    def _headers(self, extra_headers: Mapping[str, str] | None) -> dict[str, str]:
         token = {"authorization": f"Bearer {self._token}"} if self._token else {}
-        return {**token, **(more or {})}
+        return {**token, **(extra_headers or {})}
 
 
 def base_url(address: str) -> str:
-    """The base URL for `host:port` or a URL. Raises ValueError."""
-    given = address.strip()
-    url = (given if "://" in given else f"http://{given}").rstrip("/")
+    """Return the base URL for a `host:port` address or a URL. Raises ValueError."""
+    stripped = address.strip()
+    url = (stripped if "://" in stripped else f"http://{stripped}").rstrip("/")
     try:
         parts = urlsplit(url)
-        usable = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and url.split() == [url]
+        is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and url.split() == [url]
     except ValueError:
-        usable = False
-    if not usable:
-        raise ValueError(f"{address!r} is no address; give a URL or host:port, such as http://127.0.0.1:8770")
-    if (page := parts.path.strip("/").partition("/")[0]) in PAGES:
-        raise ValueError(f"{address!r} is the address of a page; leave /{page} out: {parts.scheme}://{parts.netloc}")
+        is_valid = False
+    if not is_valid:
+        raise ValueError(f"{address!r} is not a valid address; use a URL or host:port, such as http://127.0.0.1:8770")
+    if (first_segment := parts.path.strip("/").partition("/")[0]) in PAGES:
+        raise ValueError(
+            f"{address!r} includes an API path; remove /{first_segment} and use {parts.scheme}://{parts.netloc}"
+        )
     return url
 
 
 def _rows_in(page: Any) -> int:
-    """How many rows of a list a page has; of several lists the last one goes on in the next page."""
+    """Count the records in a page. If the page has several lists, only the last one is paginated."""
     return len([value for value in astuple(page) if isinstance(value, list)][-1])
 
 
 def _joined(first: Any, second: Any) -> Any:
-    """Two pages as one."""
-    both = zip(astuple(first), astuple(second), strict=True)
-    return type(first)(*(a + b if isinstance(a, list) else a | b if isinstance(a, dict) else b for a, b in both))
+    """Merge two consecutive pages into one."""
+    field_pairs = zip(astuple(first), astuple(second), strict=True)
+    return type(first)(*(a + b if isinstance(a, list) else a | b if isinstance(a, dict) else b for a, b in field_pairs))
 
 
 def _query(query: Struct | None, params: Mapping[str, Any]) -> dict[str, str]:
-    """The query parameters that differ from their defaults, as text."""
-    found = dict(params)
+    """Return the query parameters that differ from their defaults, formatted as strings."""
+    values = dict(params)
     if query is not None:
         fields = msgspec.structs.fields(query)
-        found |= {f.encode_name: getattr(query, f.name) for f in fields if getattr(query, f.name) != f.default}
-    return {name: _text(value) for name, value in found.items() if value not in (None, "", False)}
+        values |= {f.encode_name: getattr(query, f.name) for f in fields if getattr(query, f.name) != f.default}
+    return {name: _text(value) for name, value in values.items() if value not in (None, "", False)}
 
 
 def _text(value: object) -> str:
     return "true" if value is True else str(value)
 
 
-def _retry_after(answer: Answer | Failed) -> float:
-    if isinstance(answer, Failed):
+def _retry_after(response: Answer | Failed) -> float:
+    if isinstance(response, Failed):
         return 0.0
-    text = answer.headers.get("retry-after", "")
+    text = response.headers.get("retry-after", "")
     return min(float(text), _MAX_PAUSE_S) if text.isdecimal() else 0.0
 
 
@@ -356,12 +366,12 @@ def _hint(body: bytes) -> str | None:
     return leader.address if leader else None
 
 
-def _decode(answer: Answer, kind: type[T]) -> T:
+def _decode(response: Answer, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(answer.body, type=kind)
+        return msgspec.json.decode(response.body, type=kind)
     except UNDECODABLE as error:
         raise error_of(
             ProblemDocument(
-                "unexpected", f"the node's answer is not understood ({error}); is it of another release?", 500
+                "unexpected", f"cannot decode the node's response ({error}); the node may run a different release", 500
             )
         ) from error

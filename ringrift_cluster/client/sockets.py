@@ -1,4 +1,4 @@
-"""Sends the blocking client's requests with `http.client`. Importing httpx takes longer than most commands run."""
+"""Sends the blocking client's requests with `http.client`, because importing httpx takes longer than most commands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, quote, unquote, urlencode, urlsplit
 
 from ringrift_cluster.client.session import Failed, Send
 
-#: the timeout for establishing a connection; a running node accepts one much sooner
+#: Timeout for establishing a connection. A running node accepts connections much faster than this.
 CONNECT_S = 3.0
 CHUNK_BYTES = 1 << 16
 
@@ -101,8 +101,8 @@ class Sockets:
     def _connect(self, url: SplitResult, timeout_s: float) -> HTTPConnection:
         secure = url.scheme == "https"
         if secure and self._trust is None:
-            # A node that was reached without TLS has named a leader with TLS.
-            reason = "its certificate cannot be checked: no address of this client begins with https"
+            # A node that was contacted without TLS reported a leader that uses TLS.
+            reason = "cannot verify the node's TLS certificate, because none of the client's addresses use https"
             raise BrokenSocket(reason, sent=False)
         connection_type = partial(HTTPSConnection, context=self._trust) if secure else HTTPConnection
         connection = None
@@ -128,7 +128,7 @@ def _headers(url: SplitResult, send: Send) -> dict[str, bytes]:
         headers["authorization"] = f"Basic {b64encode(credentials.encode()).decode()}"
     # The error of `http.client` would quote the header, which may contain the token.
     if any(character in name + value for name, value in headers.items() for character in "\r\n\0"):
-        raise BrokenSocket("the request has a header that cannot be sent", sent=False)
+        raise BrokenSocket("a request header contains a newline or NUL character", sent=False)
     return {name: value.encode() for name, value in headers.items()}
 
 

@@ -1,4 +1,4 @@
-"""Requests through httpx: all of the asynchronous client, and those of the blocking one that have a transport."""
+"""Sends requests with httpx, for the asynchronous client and for a blocking client with a custom transport."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def _no_answer(error: httpx.HTTPError) -> BrokenSocket:
 
 def _request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) -> httpx.Request:
     timeout = httpx.Timeout(send.timeout_s, connect=min(CONNECT_S, send.timeout_s), read=read_s)
-    # A token may have letters beyond ASCII; httpx takes none by itself.
+    # A token may contain non-ASCII characters, which httpx rejects by default.
     headers = httpx.Headers(dict(send.headers), encoding="utf-8")
     return http.build_request(
         send.method, send.url, params=send.params, content=send.body, headers=headers, timeout=timeout
@@ -26,7 +26,7 @@ def _request(http: httpx.Client | httpx.AsyncClient, send: Send, read_s: float) 
 
 
 class Response:
-    """An answer whose body is still to be read."""
+    """An HTTP response whose body has not been read yet."""
 
     def __init__(self, response: httpx.Response) -> None:
         self._response = response
@@ -47,13 +47,13 @@ class Response:
 
 
 class Transported:
-    """Requests through a transport, such as one for a proxy."""
+    """Sends blocking requests through a custom httpx transport, such as a proxy."""
 
     def __init__(self, transport: httpx.BaseTransport) -> None:
         self._http = httpx.Client(transport=transport, trust_env=False)
 
     def open(self, send: Send, read_s: float) -> Response:
-        """Make a request; `read_s` bounds the time between two parts of the answer. Raises BrokenSocket."""
+        """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
             return Response(self._http.send(_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:
@@ -64,7 +64,7 @@ class Transported:
 
 
 class AsyncResponse:
-    """The same, awaited."""
+    """An asynchronous HTTP response whose body has not been read yet."""
 
     def __init__(self, response: httpx.Response) -> None:
         self._response = response
@@ -86,15 +86,15 @@ class AsyncResponse:
 
 
 class AsyncRequests:
-    """Requests of the asynchronous client."""
+    """Sends the asynchronous client's requests."""
 
     def __init__(self, transport: httpx.AsyncBaseTransport | None, trust: ssl.SSLContext | None) -> None:
-        # Reading the public authorities takes a while, so not where no address needs them.
-        none = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        self._http = httpx.AsyncClient(transport=transport, verify=trust or none, trust_env=False)
+        # Loading the public CA certificates is slow, so use an empty TLS context if no address needs them.
+        empty_context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._http = httpx.AsyncClient(transport=transport, verify=trust or empty_context, trust_env=False)
 
     async def open(self, send: Send, read_s: float) -> AsyncResponse:
-        """Make a request; `read_s` bounds the time between two parts of the answer. Raises BrokenSocket."""
+        """Send a request. `read_s` limits the time between two chunks of the response. Raises BrokenSocket."""
         try:
             return AsyncResponse(await self._http.send(_request(self._http, send, read_s), stream=True))
         except httpx.HTTPError as error:

@@ -1,4 +1,4 @@
-"""The requests of the API, each written once for the blocking and the asynchronous client."""
+"""API requests, each defined once and shared by the blocking and asynchronous clients."""
 
 from __future__ import annotations
 
@@ -28,4 +28,4 @@ class Operations(
     ProjectOperations,
     TokenOperations,
 ):
-    """What one can ask of a cluster."""
+    """All operations of the cluster API."""

@@ -1,4 +1,4 @@
-"""Branches: ways of learning beside a config."""
+"""Operations on experiment branches, which train a game config with different settings."""
 
 from __future__ import annotations
 
@@ -20,33 +20,33 @@ from ringrift_cluster.protocol.branches import (
 class BranchOperations(Resource):
     @operation
     def branches(self, query: BranchFilter = BranchFilter()) -> Flow[BranchList]:
-        """Ways of learning, newest first, with what may be said of each."""
+        """List experiment branches and their results, newest first."""
         return self.session.get("/branches", BranchList, query)
 
     @operation
     def branch_start(self, new: BranchStart) -> Flow[BranchesStarted]:
-        """Have a config learn in another way beside itself."""
+        """Start an experiment branch that trains with different settings in parallel with its parent config."""
         return self.session.change("/branches/start", BranchesStarted, new)
 
     @operation
     def population_start(self, new: PopulationStart) -> Flow[PopulationStarted]:
-        """Have branches learn from each other, and weak ones go on from the strongest."""
+        """Start population-based training, in which weak branches continue from the strongest branches."""
         return self.session.change("/branches/population", PopulationStarted, new)
 
     @operation
     def branch_end(self, parent: str, name: str, reason: str) -> Flow[BranchesEnded]:
-        """End a branch with its other runs, or one run."""
+        """Stop an experiment branch with all of its runs, or stop a single run."""
         body = BranchChange(parent=parent, name=name, reason=reason)
         return self.session.change("/branches/end", BranchesEnded, body)
 
     @operation
     def branch_take_over(self, parent: str, name: str, reason: str) -> Flow[BranchMoved]:
-        """Have the parent go on with a branch."""
+        """Make the parent config continue training from an experiment branch."""
         body = BranchChange(parent=parent, name=name, reason=reason)
         return self.session.change("/branches/take-over", BranchMoved, body)
 
     @operation
     def branch_take_back(self, parent: str, name: str, reason: str) -> Flow[BranchMoved]:
-        """Undo that."""
+        """Undo `branch_take_over` for an experiment branch."""
         body = BranchChange(parent=parent, name=name, reason=reason)
         return self.session.change("/branches/take-back", BranchMoved, body)

@@ -1,4 +1,4 @@
-"""The cluster itself: its state and settings, who leads it, what happened."""
+"""Cluster-wide operations: state, settings, leadership and events."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from statemachine.schema.cluster import Event
 
 
 class Dump(Struct, frozen=True):
-    """The whole state, or one table of it, at one index. `digest` is the running chain there."""
+    """The cluster state, or one of its tables, at one Raft log index. `digest` is the chained digest at that index."""
 
     cluster_id: str
     node_id: str
     index: int
     term: int
     digest: str
-    #: table to key to row, as plain data
+    #: Records as plain data, indexed by table name and then by key.
     tables: dict[str, dict[str, dict[str, Any]]]
-    #: what the node leaves open to the network because of --insecure
+    #: Describes what the node exposes to the network because of --insecure.
     exposure: str = ""
 
 
@@ -53,14 +53,14 @@ class ClusterOperations(Resource):
 
     @operation
     def transfer_leadership(self, target: str | None = None) -> Flow[Transferred]:
-        """Hand leadership to a voter. Not repeated: a second hand-over would be another one."""
-        answer = yield from self.session.change("/admin/election/start", Transferred, Transfer(target), retry=False)
+        """Transfer leadership to a voter. The request is not retried, because a retry would start a second transfer."""
+        response = yield from self.session.change("/admin/election/start", Transferred, Transfer(target), retry=False)
         self.session.leader_url = None
-        return answer
+        return response
 
     @operation
     def pause(self, paused: bool, reason: str = "") -> Flow[Outcome]:
-        """Stop or resume placement and claims in the whole cluster."""
+        """Pause or resume job placement and work claims across the cluster."""
         return self.session.command("/admin/pause", Pause(paused, reason))
 
     @operation
@@ -69,7 +69,7 @@ class ClusterOperations(Resource):
 
     @operation
     def raise_feature_level(self, level: int) -> Flow[Outcome]:
-        """Let the cluster use what came with a feature level; every node must support it."""
+        """Raise the cluster's feature level to enable that level's features. Every node must support the level."""
         return self.session.command("/admin/feature-level", Raise(level))
 
     @operation
@@ -82,25 +82,30 @@ class ClusterOperations(Resource):
 
     @operation
     def change_setting(self, name: str, value: object, *, expected_version: int = -1, by: str = "") -> Flow[Outcome]:
-        """Set one cluster setting to plain data; with a version, only if nobody changed it meanwhile."""
+        """Set a cluster setting. With `expected_version`, the write succeeds only if the setting still has that
+        version.
+        """
         encoded = value if isinstance(value, Raw) else Raw(msgspec.json.encode(value))
         body = Change(value=encoded, expected_version=expected_version, by=by)
         return self.session.change(path_of("settings", name), Outcome, body, method="PUT")
 
     @operation
     def remove_setting(self, name: str, *, by: str = "") -> Flow[Outcome]:
-        """Remove the setting of a controller, which then runs with its defaults."""
+        """Remove a controller's setting, so that the controller uses its defaults."""
         return self.session.change("/settings/remove", Outcome, SettingRemoval(name=name, by=by))
 
     @operation
     def history(self, *series: str, begin: int = -86_400, end: int = 0, step: int = 0) -> Flow[History]:
-        """Figures over time: means of `step` seconds, from `begin` to `end` (seconds since 1970; below 0: ago)."""
+        """Return metric history from `begin` to `end`, averaged over intervals of `step` seconds.
+
+        Times are Unix timestamps in seconds. Negative values are relative to now.
+        """
         query = HistoryQuery(series=",".join(series or MAIN), begin=begin, end=end, step=step)
         return self.session.get("/metrics/history", History, query)
 
     @operation
     def costs(self, query: CostQuery = CostQuery()) -> Flow[CostTable]:
-        """What the jobs of the last hours cost, by config and node."""
+        """Return the cost of the jobs of recent hours, by config and node."""
         return self.session.get("/costs", CostTable, query)
 
     @stream_operation
@@ -116,14 +121,15 @@ class ClusterOperations(Resource):
         config: str = "",
         key: str = "",
     ) -> StreamFlow[Event]:
-        """Emit events after the sequence number `since` (-1: from now on), the `last` so many, or young ones.
+        """Stream cluster events. An interrupted stream resumes after the last event received.
 
-        A broken stream is resumed where it was.
+        `since` selects events after that sequence number (-1 means from now on), `last` selects that many of the latest
+        events, and `max_age_s` selects events by age.
         """
         seq = since
-        asked = {"kinds": ",".join(kinds), "type": work_type, "config": config, "key": key}
-        begin = {"last": str(last or ""), "max_age_seconds": str(max_age_s or "")}
-        params = {**asked, **begin, "follow": "true" if follow else ""}
+        filters = {"kinds": ",".join(kinds), "type": work_type, "config": config, "key": key}
+        start_params = {"last": str(last or ""), "max_age_seconds": str(max_age_s or "")}
+        params = {**filters, **start_params, "follow": "true" if follow else ""}
         while True:
             yield from self.session.open("/events", {k: v for k, v in {**params, "since": str(seq)}.items() if v})
             lines = Lines(msgspec.json.Decoder(Event), "an event")
@@ -137,16 +143,18 @@ class ClusterOperations(Resource):
 
     @operation
     def dump(self, table: str = "") -> Flow[Dump]:
-        """The replicated rows of the node that answers, from one consistent view."""
+        """Return a consistent snapshot of the cluster state from the node that handles the request."""
         return self.session.get("/state/dump", Dump, table=table)
 
     @stream_operation
     def backup(self) -> StreamFlow[bytes]:
-        """Emit the bytes of a snapshot that holds everything acknowledged before now. Raises ClientError."""
+        """Stream the bytes of a snapshot that includes every write acknowledged so far. Raises ClientError."""
         yield from self.session.open("/feed/backup", {})
         while isinstance(chunk := (yield Next()), bytes):
             yield Emit(chunk)
         if isinstance(chunk, Failed):
             raise Unreachable(
-                ProblemDocument("unreachable", f"the backup broke off: {chunk.reason}; take it again", 0, "No answer")
+                ProblemDocument(
+                    "unreachable", f"the backup was interrupted: {chunk.reason}; run the backup again", 0, "No response"
+                )
             )

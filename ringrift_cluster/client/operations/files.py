@@ -1,4 +1,4 @@
-"""Files: where they are, and missing copies."""
+"""Operations on artifacts: upload, download, replica locations and replication status."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from ringrift_cluster.protocol.base import Cursor, Outcome
 from ringrift_cluster.protocol.games import GameQuery, GamesFiles, GamesFilter, Played, Playing, ShownGame
 from ringrift_cluster.protocol.problems import ProblemDocument
 
-#: of a file that is uploaded
+#: Chunk size for uploads and downloads.
 PIECE_BYTES = 4 * 1024 * 1024
 
 
@@ -36,112 +36,115 @@ class FileOperations(Resource):
     def artifacts(
         self, *, kind: str = "", config: str = "", node_id: str = "", limit: int = 100, after: str = ""
     ) -> Flow[ArtifactList]:
-        """Known files, newest first."""
+        """List artifacts, newest first."""
         query = ArtifactFilter(kind=kind, config=config, peer=node_id, limit=limit, after=after)
         return self.session.get("/artifacts", ArtifactList, query)
 
     @operation
     def artifact(self, digest: str) -> Flow[ArtifactView]:
-        """What is known of a file, and who has it."""
+        """Return an artifact's metadata and the nodes that store it."""
         return self.session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
 
     @operation
     def upload(self, path: Path, *, kind: str = "file", config: str = "") -> Flow[str]:
-        """Bring a file into the cluster, in pieces through one node; answers its digest. A `model` is a candidate."""
+        """Upload a file in chunks through one node and return its digest. A `model` file becomes a candidate model."""
         stored = yield from self._send(path, {"kind": kind, "config": config} if config else {"kind": kind})
         return stored.digest
 
     @operation
     def add_games(self, path: Path, config: str, games: int, *, name: str = "") -> Flow[Stored]:
-        """Bring a file of games into the cluster; they count as if played now. `new` is false where they did before."""
+        """Upload a games file, whose games count as newly played. In the result, `new` is false if already counted."""
         return self._send(path, {"kind": "games", "config": config, "games": str(games), "name": name or path.name})
 
     @operation
     def games(self, config: str, *, limit: int = 100, after: str = "") -> Flow[GamesFiles]:
-        """Kept files of games of a config, newest first."""
+        """List the stored games files of a config, newest first."""
         return self.session.get("/games", GamesFiles, GamesFilter(config=config, limit=limit, after=after))
 
     @operation
     def game(self, file: str, number: int = 1) -> Flow[ShownGame]:
-        """One game of a file, counted from 1, position by position."""
+        """Return the positions of one game in a games file. Games are numbered from 1."""
         return self.session.get(path_of("games", file), ShownGame, GameQuery(number=number))
 
     @operation
     def play(self, config: str, moves: Sequence[str] = (), *, model: str = "champion", player: int = 1) -> Flow[Played]:
-        """A model's answer to a person, who is `player`, after the moves of a game so far.
+        """Return a model's reply in a game against a human `player`, given the moves so far.
 
-        The last of its `positions` has the `moves` to choose from, by name; the answer's `moves` with one of them go
-        into the next call.
+        The last of the response's `positions` lists the legal `moves` by name. To continue, append one of them to the
+        response's `moves` and pass that list to the next call.
         """
         body = msgspec.json.encode(Playing(model=model, config=config, moves=tuple(moves), player=player))
         headers = {"content-type": "application/json"}
-        answer = yield from self.session.ask("POST", "/games/play", body=body, headers=headers)
-        return msgspec.json.decode(answer.body, type=Played)
+        response = yield from self.session.ask("POST", "/games/play", body=body, headers=headers)
+        return msgspec.json.decode(response.body, type=Played)
 
     def _send(self, path: Path, query: dict[str, str]) -> Flow[Stored]:
-        import hashlib  # not at the top: it loads OpenSSL, which no command but this needs
+        import hashlib  # Imported lazily because it loads OpenSSL, which most commands do not need.
 
         with path.open("rb") as file:
             size = file.seek(0, 2)
             if size > MAX_UPLOAD_BYTES:
-                detail = f"{path} has {size} bytes; the limit is {MAX_UPLOAD_BYTES} (4 GiB), so split the file"
+                detail = (
+                    f"{path} is {size} bytes, which exceeds the limit of {MAX_UPLOAD_BYTES} (4 GiB); split the file"
+                )
                 raise Refused(ProblemDocument("too_large", detail))
             file.seek(0)
             digest = hashlib.file_digest(file, "sha256").hexdigest()
-            for first in range(0, max(size, 1), PIECE_BYTES):
-                file.seek(first)
-                piece = file.read(PIECE_BYTES)
-                headers = {"content-range": f"bytes {first}-{first + len(piece) - 1}/{size}"} if size else {}
-                answer = yield from self.session.ask(
-                    "PUT", path_of("artifacts", digest), params=query, body=piece, headers=headers, timeout_s=60.0
+            for offset in range(0, max(size, 1), PIECE_BYTES):
+                file.seek(offset)
+                chunk = file.read(PIECE_BYTES)
+                headers = {"content-range": f"bytes {offset}-{offset + len(chunk) - 1}/{size}"} if size else {}
+                response = yield from self.session.ask(
+                    "PUT", path_of("artifacts", digest), params=query, body=chunk, headers=headers, timeout_s=60.0
                 )
-                if answer.status == 201:  # it is whole, or was there
+                if response.status == 201:  # The upload is complete, or the artifact already existed.
                     break
-        return msgspec.json.decode(answer.body, type=Stored)
+        return msgspec.json.decode(response.body, type=Stored)
 
     @operation
     def download(self, digest: str, path: Path) -> Flow[int]:
-        """Write a file of the cluster to `path`, through one node; answers its size."""
-        import hashlib  # not at the top, as above
+        """Download an artifact to `path` through one node and return its size in bytes."""
+        import hashlib  # Imported lazily because it loads OpenSSL.
 
         info = yield from self.session.get(f"{path_of('artifacts', digest)}/info", ArtifactView)
         size = info.artifact.size_bytes
-        part, found = path.with_name(f"{path.name}.part"), hashlib.sha256()
+        partial_path, hasher = path.with_name(f"{path.name}.part"), hashlib.sha256()
         try:
-            with part.open("wb") as file:
-                while (first := file.tell()) < size:
-                    answer = yield from self.session.ask(
+            with partial_path.open("wb") as file:
+                while (offset := file.tell()) < size:
+                    response = yield from self.session.ask(
                         "GET",
                         path_of("artifacts", digest),
                         params={"bring": "true"},
-                        headers={"range": f"bytes={first}-{first + PIECE_BYTES - 1}"},
+                        headers={"range": f"bytes={offset}-{offset + PIECE_BYTES - 1}"},
                         timeout_s=60.0,
                     )
-                    found.update(answer.body)
-                    file.write(answer.body)
-            if found.hexdigest() != digest:
-                raise Refused(ProblemDocument("digest_mismatch", f"{digest} arrived with other bytes; fetch it again"))
-            part.replace(path)
+                    hasher.update(response.body)
+                    file.write(response.body)
+            if hasher.hexdigest() != digest:
+                detail = f"the downloaded data does not match the digest {digest}; download the file again"
+                raise Refused(ProblemDocument("digest_mismatch", detail))
+            partial_path.replace(path)
         finally:
-            part.unlink(missing_ok=True)
+            partial_path.unlink(missing_ok=True)
         return size
 
     @operation
     def manifest(self, *, limit: int = 100, after: str = "") -> Flow[ManifestList]:
-        """What each node holds."""
+        """Return a summary of the artifacts stored on each node."""
         return self.session.get("/manifest", ManifestList, Cursor(limit=limit, after=after))
 
     @operation
     def node_files(self, node_id: str, *, limit: int = 100, after: str = "") -> Flow[NodeFiles]:
-        """The files that one node holds."""
+        """List the artifacts stored on one node."""
         return self.session.get(path_of("manifest", node_id), NodeFiles, Cursor(limit=limit, after=after))
 
     @operation
     def sync_status(self, *, after: int = 0) -> Flow[SyncStatus]:
-        """Which copies are missing where."""
+        """Return the replication status: which replicas are missing on which nodes."""
         return self.session.get("/sync/status", SyncStatus, PlanPage(after=after))
 
     @operation
     def sync(self, *, reason: str = "") -> Flow[Outcome]:
-        """Have every node look at its files now."""
+        """Make every node check its stored artifacts now."""
         return self.session.command("/admin/sync/trigger", Sync(reason))

@@ -1,4 +1,4 @@
-"""Models, the tests that promote them, matches and ratings."""
+"""Operations on models, gating matches, match results and ratings."""
 
 from __future__ import annotations
 
@@ -28,35 +28,35 @@ class ModelOperations(Resource):
 
     @operation
     def model(self, digest: str, view: View = View()) -> Flow[ModelView]:
-        """One model and where it comes from, also by g12, champion, or the first digits of its sha256.
+        """Return a model and its provenance, by digest, digest prefix, generation (such as `g12`) or `champion`.
 
-        `ModelQuery` names the config where several have a model so called.
+        If the name matches models in several configs, pass a `ModelQuery` that specifies the config.
         """
         return self.session.get(path_of("models", digest), ModelView, view)
 
     @operation
     def keep_model(self, model: str, config: str = "", *, keep: bool = True) -> Flow[Outcome]:
-        """Keep a model and what making it again needs, whatever retention says; or no longer."""
+        """Exempt a model and the inputs needed to reproduce it from retention. `keep=False` removes the exemption."""
         return self.session.command("/models/keep", Keeping(model=model, config=config, keep=keep))
 
     @operation
     def reproduce(self, body: Remaking) -> Flow[Remade]:
-        """Train a model again."""
+        """Reproduce a model by repeating its training."""
         return self.session.change("/models/reproduce", Remade, body)
 
     @operation
     def promote(self, config: str, model: str, reason: str) -> Flow[Outcome]:
-        """Make a candidate the champion, whatever a gauntlet says."""
+        """Promote a candidate model to champion, regardless of any gating match result."""
         return self.session.command("/models/promote", Promotion(config=config, model=model, reason=reason))
 
     @operation
     def rollback(self, config: str, model: str, reason: str) -> Flow[Outcome]:
-        """Make a former champion the champion again."""
+        """Restore a former champion model as the current champion."""
         return self.session.command("/models/rollback", Rollback(config=config, model=model, reason=reason))
 
     @operation
     def gauntlet_run(self, run: GauntletRun) -> Flow[Outcome]:
-        """Test a candidate; without an id the gauntlet gets one here."""
+        """Start a gating match (gauntlet) for a candidate model. An ID is generated if none is given."""
         return self.session.command("/gauntlet/run", with_id(self.session, run, "gauntlet_id", "gauntlet"))
 
     @operation
@@ -65,31 +65,31 @@ class ModelOperations(Resource):
 
     @operation
     def elo(self, query: RankingQuery = RankingQuery()) -> Flow[RankingTable]:
-        """Ratings by config, best first."""
+        """Return the Elo ratings for each config, highest first."""
         return self.session.get("/elo/rankings", RankingTable, query)
 
     @operation
     def elo_history(self, query: RankingQuery = RankingQuery()) -> Flow[EloHistory]:
-        """Ratings by config and generation."""
+        """Return the Elo ratings by config and model generation."""
         return self.session.get("/elo/history", EloHistory, query)
 
     @operation
     def matches(self, query: MatchFilter = MatchFilter()) -> Flow[MatchList]:
-        """The counted matches, newest first."""
+        """List the recorded matches, newest first."""
         return self.session.get("/matches", MatchList, query)
 
     @operation
     def node_results(self, view: View = View()) -> Flow[NodeResults]:
-        """How the results of each node compare with those of the others."""
+        """Compare each node's match results with those of the other nodes."""
         return self.session.get("/matches/nodes", NodeResults, view)
 
     @operation
     def void_match(self, match_id: str, reason: str) -> Flow[Outcome]:
-        """Take a match out of the ratings."""
+        """Exclude a match from the ratings."""
         return self.session.command("/elo/void", Voiding(match_id, reason))
 
     @operation
     def void_node_matches(self, node_id: str, reason: str, *, max_age_s: float = 0) -> Flow[Outcome]:
-        """Take the matches of a node out of the ratings: all, or those that are not older."""
+        """Exclude a node's matches from the ratings. With `max_age_s`, exclude only matches up to that age."""
         body = NodeVoiding(node_id=node_id, reason=reason, max_age_seconds=max_age_s)
         return self.session.command("/matches/void", body)

@@ -1,4 +1,4 @@
-"""Nodes: who is there, drains, GPUs, voters, machines."""
+"""Operations on nodes: membership, draining, GPUs, voters and the machine inventory."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from ringrift_cluster.protocol.peers import (
 from ringrift_cluster.protocol.relay import RelayStatus
 from ringrift_cluster.protocol.voters import VoterChange, VoterList, VotersChanged
 
-#: an order that reaches its node through others may take so much longer
+#: Additional timeout for requests that may be relayed to the target node through other nodes.
 RELAYED_S = 20.0
-#: machines that one request changes
+#: Maximum number of machine changes per request.
 MACHINES_IN_A_CALL = 500
 
 
@@ -47,14 +47,14 @@ class NodeOperations(Resource):
 
     @operation
     def doctor(self, node_id: str | None = None) -> Flow[DoctorReport]:
-        """Check a node or an SSH host; by default the node that answers. A failed check raises nothing."""
+        """Run diagnostics on a node or SSH host (default: the contacted node). A failed check does not raise."""
         body, headers = msgspec.json.encode(DoctorRequest(node_id)), {"content-type": "application/json"}
-        answer = yield from self.session.ask("POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S)
-        return msgspec.json.decode(answer.body, type=DoctorReport)
+        response = yield from self.session.ask("POST", "/admin/doctor", body=body, headers=headers, timeout_s=RELAYED_S)
+        return msgspec.json.decode(response.body, type=DoctorReport)
 
     @operation
     def drain(self, node_id: str, *, reason: str = "", deadline_s: float = 0.0) -> Flow[Outcome]:
-        """Take a node out of placement; with a deadline its jobs are stopped then."""
+        """Stop placing jobs on a node. With `deadline_s`, jobs still running at the deadline are stopped."""
         body = Drain(node_id=node_id, reason=reason, deadline_seconds=deadline_s)
         return self.session.command("/admin/drain", body)
 
@@ -64,22 +64,25 @@ class NodeOperations(Resource):
 
     @operation
     def remove_peer(self, node_id: str, reason: str = "", *, force: bool = False) -> Flow[Outcome]:
-        """Forget a node that is dead, or drained and silent; with `force`, even if it has the last copy of a file."""
+        """Remove a node that is dead, or drained and unreachable.
+
+        With `force`, remove the node even if it stores the last copy of an artifact.
+        """
         return self.session.command("/admin/peers/remove", Removal(node_id=node_id, reason=reason, force=force))
 
     @operation
     def gpus(self, node_id: str = "") -> Flow[GpuList]:
-        """All GPUs, or one node's, as their nodes told them last."""
+        """List the GPUs of all nodes, or of one node, as last reported."""
         return self.session.get("/gpus", GpuList, OfNode(node_id=node_id))
 
     @operation
     def gpu_use(self, node_id: str) -> Flow[GpuUses]:
-        """What jobs take of the memory of a node's GPUs."""
+        """Return the GPU memory usage of the jobs on a node."""
         return self.session.get(f"{path_of('peers', node_id)}/gpus", GpuUses)
 
     @operation
     def drain_gpu(self, node_id: str, gpu: str, *, reason: str = "", for_s: float = 0.0) -> Flow[Outcome]:
-        """Take one GPU out of placement for a while; 0 is until it is put back."""
+        """Stop placing jobs on one GPU for `for_s` seconds, or until it is undrained if `for_s` is 0."""
         body = DrainedGpu(node_id=node_id, gpu=gpu, reason=reason, for_seconds=for_s)
         return self.session.command("/admin/gpus/drain", body)
 
@@ -89,58 +92,58 @@ class NodeOperations(Resource):
 
     @operation
     def voters(self) -> Flow[VoterList]:
-        """Who votes, as the leader sees it."""
+        """List the voters according to the leader."""
         return self.session.get("/raft/voters", VoterList)
 
     @operation
     def add_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
-        """Make a follower a voter; it is brought up to date first."""
+        """Promote a follower to voter, after it has caught up with the Raft log."""
         body = VoterChange(node_id=node_id)
         return self.session.change("/admin/voters/add", VotersChanged, body, request_id=request_id)
 
     @operation
     def remove_voter(self, node_id: str, request_id: str = "") -> Flow[VotersChanged]:
-        """Let a voter vote no longer; a leader hands over first."""
+        """Remove a node from the set of voters. If the node is the leader, it transfers leadership first."""
         body = VoterChange(node_id=node_id)
         return self.session.change("/admin/voters/remove", VotersChanged, body, request_id=request_id)
 
     @operation
     def channels(self) -> Flow[RelayStatus]:
-        """The channels of nodes that nobody can dial, at all voters."""
+        """List the reverse tunnels, across all voters, of nodes that cannot accept inbound connections."""
         return self.session.get("/relay/status", RelayStatus)
 
     @operation
     def shutdown(self, *, reason: str = "", stop_jobs: bool = False, node_id: str | None = None) -> Flow[ShuttingDown]:
-        """Stop the node at the first address, or the one that is named: never another one, and never twice."""
+        """Stop the node `node_id` (default: the node at the first address). The request is never retried."""
         return _order(self.session, "/admin/shutdown", Shutdown(reason, node_id, stop_jobs))
 
     @operation
     def restart(self, *, reason: str = "", node_id: str | None = None) -> Flow[ShuttingDown]:
-        """Restart the node at the first address, or the named one. Never sent twice."""
+        """Restart the node `node_id` (default: the node at the first address). The request is never retried."""
         return _order(self.session, "/admin/restart", RestartOrder(reason, node_id))
 
     @operation
     def fleet(self) -> Flow[Fleet]:
-        """All machines, and whether their nodes are up."""
+        """List all machines and whether their nodes are up."""
         return self.session.get("/fleet", Fleet)
 
     @operation
     def scaling(self) -> Flow[Recommendations]:
-        """What autoscaling would do now, and why."""
+        """Return the autoscaler's current recommendations and the reasons for them."""
         return self.session.get_of_leader("/autoscale/recommendations", Recommendations)
 
     @operation
     def change_machines(self, changes: Sequence[MachineChange], *, by: str = "") -> Flow[list[Settled]]:
-        """Change what the log knows of machines, each if it still has the version that its change names."""
-        settled: list[Settled] = []
-        for first in range(0, len(changes), MACHINES_IN_A_CALL):
-            body = MachineChanges(list(changes[first : first + MACHINES_IN_A_CALL]), by)
-            done = yield from self.session.change("/fleet/machines", Outcomes, body)
-            settled += done.results
-        return settled
+        """Update the machine inventory. Each change applies only if the machine still has the version it specifies."""
+        results: list[Settled] = []
+        for offset in range(0, len(changes), MACHINES_IN_A_CALL):
+            body = MachineChanges(list(changes[offset : offset + MACHINES_IN_A_CALL]), by)
+            response = yield from self.session.change("/fleet/machines", Outcomes, body)
+            results += response.results
+        return results
 
 
 def _order(session: Session, path: str, body: Struct) -> Flow[ShuttingDown]:
     encoded, headers = msgspec.json.encode(body), {"content-type": "application/json"}
-    answer = yield from session.ask("POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S)
-    return msgspec.json.decode(answer.body, type=ShuttingDown)
+    response = yield from session.ask("POST", path, body=encoded, headers=headers, retry=False, timeout_s=RELAYED_S)
+    return msgspec.json.decode(response.body, type=ShuttingDown)

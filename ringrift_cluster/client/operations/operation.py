@@ -1,4 +1,4 @@
-"""A request of the API as a method of both clients."""
+"""Decorators that expose an API request as a method of both the blocking and the asynchronous client."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 N = TypeVar("N", bound=Struct)
 
-#: no line is nearly as long
+#: Maximum length of a line in a stream, far above that of any valid line.
 MAX_LINE_BYTES = 1 << 20
-#: before a stream that broke is asked for again
+#: Delay before reconnecting an interrupted stream.
 PAUSE_S = 0.2
 
 
@@ -32,8 +32,8 @@ class Asynchronous:
     """Marks a client whose operations must be awaited, for the overloads below."""
 
 
-class operation(Generic[P, T]):  # noqa: N801 - a decorator
-    """A method that Client and AsyncClient share: the first returns its result, the second has it awaited."""
+class operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
+    """Defines a method that returns its result on Client, and returns a coroutine on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], Flow[T]]) -> None:
         self._flow = flow
@@ -49,8 +49,8 @@ class operation(Generic[P, T]):  # noqa: N801 - a decorator
         return method if client is None else MethodType(method, client)
 
 
-class stream_operation(Generic[P, T]):  # noqa: N801 - a decorator
-    """The same for an answer in parts: an iterator of Client, an asynchronous one of AsyncClient."""
+class stream_operation(Generic[P, T]):  # noqa: N801  # Lowercase because it is used as a decorator.
+    """Defines a streaming method that returns an iterator on Client, and an async iterator on AsyncClient."""
 
     def __init__(self, flow: Callable[Concatenate[Any, P], StreamFlow[T]]) -> None:
         self._flow = flow
@@ -67,20 +67,20 @@ class stream_operation(Generic[P, T]):  # noqa: N801 - a decorator
 
 
 class Resource:
-    """What one can ask about one kind of thing, one method for a route. Each is written as a flow, see `session`."""
+    """Base class for the operations on one resource type, with one flow method (see `session`) per route."""
 
     session: Session
 
     @staticmethod
     def method(flow: Callable[..., Flow[Any]]) -> Callable[..., Any]:
-        """The method that a class has for a flow: here the flow itself."""
+        """Convert a flow function into a method. The clients override this; the default returns the flow unchanged."""
         return flow
 
     stream_method = method
 
 
 class Lines(Generic[T]):
-    """The JSON lines of one stream."""
+    """An incremental decoder for a stream of JSON lines."""
 
     def __init__(self, decoder: msgspec.json.Decoder[T], what: str) -> None:
         self._decoder = decoder
@@ -88,17 +88,17 @@ class Lines(Generic[T]):
         self._rest = b""
 
     def take(self, chunk: bytes) -> Iterator[T]:
-        """What stands in the lines that `chunk` completes. Raises Invalid."""
+        """Decode and yield each line that `chunk` completes. Raises Invalid."""
         *lines, self._rest = (self._rest + chunk).split(b"\n")
         if len(self._rest) > MAX_LINE_BYTES:
-            raise Invalid(ProblemDocument("unexpected", f"{self._what} has no end after {MAX_LINE_BYTES} bytes"))
+            raise Invalid(ProblemDocument("unexpected", f"{self._what} exceeds the limit of {MAX_LINE_BYTES} bytes"))
         for line in filter(None, lines):
             try:
                 yield self._decoder.decode(line)
             except UNDECODABLE as error:
-                raise Invalid(ProblemDocument("unexpected", f"{self._what} is not understood: {error}")) from error
+                raise Invalid(ProblemDocument("unexpected", f"cannot decode {self._what}: {error}")) from error
 
 
 def with_id(session: Session, new: N, field: str, kind: str) -> N:
-    """Give something new an id when it has none, so that a repeat starts it once."""
+    """Fill in a generated ID if the request has none, so that retrying the request is idempotent."""
     return new if getattr(new, field) else msgspec.structs.replace(new, **{field: f"{kind}-{session.new_id()}"})

@@ -1,4 +1,4 @@
-"""Orphans: stored files of another cluster that this cluster does not list."""
+"""Operations on orphans: stored files that belong to another cluster and are not registered in this one."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ T = TypeVar("T")
 class OrphanOperations(Resource):
     @operation
     def orphans(self, node_id: str, *, holder: str = "", after: str = "") -> Flow[OrphanPage]:
-        """List a page of the files of other clusters on a node, or in the bucket `holder` that it audits."""
+        """List one page of orphaned files on a node, or in the bucket `holder` that the node audits."""
         return self._relay(node_id, "/sync/orphans", OrphanPage, query=urlencode({"holder": holder, "after": after}))
 
     @operation
     def register_orphans(self, files: Sequence[RegisterOrphan]) -> Flow[Outcomes]:
-        """Register up to 200 files of another cluster."""
+        """Register up to 200 orphaned files from another cluster as artifacts of this cluster."""
         return self.session.change("/sync/orphans/register", Outcomes, OrphanRegistration(list(files)))
 
     @operation
     def purge_orphans(self, node_id: str, digests: Sequence[str], *, holder: str = "") -> Flow[PurgedOrphans]:
-        """Delete up to 200 files of other clusters from a node, or from the bucket `holder` that it audits."""
+        """Delete up to 200 orphaned files from a node, or from the bucket `holder` that the node audits."""
         body = OrphanPurge(holder or node_id, list(digests))
         return self._relay(node_id, "/sync/orphans/purge", PurgedOrphans, method="POST", body=body)
 
@@ -49,8 +49,8 @@ class OrphanOperations(Resource):
     def _relay(self, node_id: str, path: str, kind: type[T], **request: object) -> Flow[T]:
         body = msgspec.json.encode({"node_id": node_id, "path": path, **request})
         headers = {"content-type": "application/json"}
-        # The relay itself retries for a few seconds; more would only delay the report of a node that is down.
-        answer = yield from self.session.ask(
+        # The relay already retries for a few seconds. Retrying here would only delay reporting that a node is down.
+        response = yield from self.session.ask(
             "POST", "/relay/forward", body=body, headers=headers, retry=False, timeout_s=30.0
         )
-        return msgspec.json.decode(answer.body, type=kind)
+        return msgspec.json.decode(response.body, type=kind)

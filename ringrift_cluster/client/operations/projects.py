@@ -1,4 +1,4 @@
-"""Projects whose code travels to the nodes, and its versions."""
+"""Operations on projects and the code versions that are distributed to nodes."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected
 class ProjectOperations(Resource):
     @operation
     def projects(self) -> Flow[ProjectList]:
-        """Projects with the versions of their code, and what uses each."""
+        """List the projects, their code versions, and where each version is in use."""
         return self.session.get("/projects", ProjectList)
 
     @operation
     def add_version(self, new: NewVersion) -> Flow[Selected]:
-        """Have new jobs run a version whose packed copy was uploaded with the kind `project`."""
+        """Register a code version and select it for new jobs. Upload its archive first, with the kind `project`."""
         return self.session.change("/projects/add", Selected, new)
 
     @operation
     def select_version(self, version: str, project: str = "") -> Flow[Selected]:
-        """Have new jobs run a version: the beginning of its commit or digest, `previous` or `newest`."""
+        """Select the code version for new jobs, by commit prefix, digest prefix, `previous` or `newest`."""
         return self.session.change("/projects/select", Selected, Selection(version=version, project=project))

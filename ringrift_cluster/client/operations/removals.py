@@ -1,4 +1,4 @@
-"""Removal of files."""
+"""Operations that remove artifacts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tokens of the API."""
+"""Operations on API tokens."""
 
 from __future__ import annotations
 
@@ -18,18 +18,21 @@ class TokenOperations(Resource):
 
     @operation
     def token_own(self) -> Flow[OwnToken]:
-        """What the token of this client is good for."""
+        """Return the permissions of this client's token."""
         return self.session.get("/tokens/own", OwnToken)
 
     @operation
     def token_create(self, token: NewToken) -> Flow[Made]:
-        """Make a token. Its secret is drawn here, so that a lost answer loses nothing and no node ever sees it."""
+        """Create a token.
+
+        The client generates the secret and sends only its hash, so the secret is not lost if a response is lost.
+        """
         secret = fresh_secret()
         body = msgspec.structs.replace(token, sha256=hash_of(secret))
-        made = yield from self.session.change("/tokens", Made, body)
-        return msgspec.structs.replace(made, secret=secret)
+        response = yield from self.session.change("/tokens", Made, body)
+        return msgspec.structs.replace(response, secret=secret)
 
     @operation
     def token_revoke(self, name: str, reason: str = "") -> Flow[Outcome]:
-        """End a token; False when it was over already."""
+        """Revoke a token. The result is False if the token was already inactive."""
         return self.session.command("/tokens/revoke", Revocation(name, reason))

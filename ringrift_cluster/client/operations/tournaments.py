@@ -1,4 +1,4 @@
-"""Tournaments, tests of two players, and searches for parameters."""
+"""Operations on tournaments, A/B tests and parameter searches."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ from ringrift_cluster.protocol.tournaments import (
 class TournamentOperations(Resource):
     @operation
     def tournament_start(self, new: NewTournament) -> Flow[TournamentStarted]:
-        """Start a tournament; without an id it gets one here."""
-        named = with_id(self.session, new, "tournament_id", "cup")
-        return self.session.change("/tournament/start", TournamentStarted, named)
+        """Start a tournament. An ID is generated if none is given."""
+        request = with_id(self.session, new, "tournament_id", "cup")
+        return self.session.change("/tournament/start", TournamentStarted, request)
 
     @operation
     def tournament(self, tournament_id: str = "") -> Flow[Tournament]:
-        """Matches and standings of a tournament, or of the newest one."""
+        """Return the matches and standings of a tournament (default: the newest)."""
         return self.session.get("/tournament/bracket", Tournament, TournamentQuery(tournament_id=tournament_id))
 
     @operation
@@ -53,23 +53,23 @@ class TournamentOperations(Resource):
 
     @operation
     def tournament_result(self, games: MatchGames) -> Flow[Outcome]:
-        """Count games of a match that were played elsewhere, once by their id."""
+        """Record tournament games that were played externally. Reports are deduplicated by ID."""
         return self.session.command("/tournament/result", games)
 
     @operation
     def tournament_cancel(self, tournament_id: str, reason: str = "") -> Flow[Outcome]:
-        """End a tournament; what was counted stays."""
+        """Cancel a tournament. Results that were already recorded are kept."""
         body = TournamentCancel(tournament_id, reason)
         return self.session.command("/tournament/cancel", body)
 
     @operation
     def abtest_start(self, new: NewAbTest) -> Flow[AbTest]:
-        """Start a test of two players; without an id it gets one here."""
+        """Start an A/B test between two players. An ID is generated if none is given."""
         return self.session.change("/abtest/create", AbTest, with_id(self.session, new, "test_id", "test"))
 
     @operation
     def abtest(self, test_id: str = "") -> Flow[AbTest]:
-        """What a test of two players has come to, or the newest one."""
+        """Return the status and results of an A/B test (default: the newest)."""
         return self.session.get("/abtest/status", AbTest, AbTestQuery(test_id=test_id))
 
     @operation
@@ -78,17 +78,17 @@ class TournamentOperations(Resource):
 
     @operation
     def abtest_result(self, games: AbTestGames) -> Flow[Outcome]:
-        """Count games of a test that were played elsewhere, once by their id."""
+        """Record A/B test games that were played externally. Reports are deduplicated by ID."""
         return self.session.command("/abtest/result", games)
 
     @operation
     def abtest_cancel(self, test_id: str, reason: str = "") -> Flow[Outcome]:
-        """End a test of two players; what was counted stays."""
+        """Cancel an A/B test. Results that were already recorded are kept."""
         return self.session.command("/abtest/cancel", AbTestCancel(test_id, reason))
 
     @operation
     def ssh_tournament_run(self, run: SshTournamentRun) -> Flow[SshTournamentStarted]:
-        """Play a tournament on hosts; the same run again adds nothing."""
+        """Start a tournament on SSH hosts. Submitting the same run again has no effect."""
         return self.session.change("/ssh_tournament/run", SshTournamentStarted, run)
 
     @operation
@@ -97,28 +97,28 @@ class TournamentOperations(Resource):
 
     @operation
     def ssh_tournaments(self, query: SshTournamentQuery = SshTournamentQuery()) -> Flow[SshTournamentList]:
-        """All runs, newest first."""
+        """List the tournaments on SSH hosts, newest first."""
         return self.session.get("/ssh_tournament/status", SshTournamentList, query)
 
     @operation
     def ssh_tournament_cancel(self, run_id: str, reason: str = "") -> Flow[SshTournamentCancelled]:
-        """End a tournament on hosts; what was counted stays."""
+        """Cancel a tournament on SSH hosts. Results that were already recorded are kept."""
         body = SshTournamentCancel(run_id, reason)
         return self.session.change("/ssh_tournament/cancel", SshTournamentCancelled, body)
 
     @operation
     def search_start(self, search: SearchStart) -> Flow[Outcome]:
-        """Search for the best parameters of a program; without an id the search gets one here."""
+        """Start a CMA-ES search for a program's best parameters. An ID is generated if none is given."""
         return self.session.command("/cmaes/start", with_id(self.session, search, "search_id", "search"))
 
     @operation
     def searches(self, query: SearchFilter = SearchFilter()) -> Flow[SearchList]:
-        """Searches, newest first, or one with its candidates."""
+        """List parameter searches, newest first, or return one search with its candidates."""
         return self.session.get("/cmaes/status", SearchList, query)
 
     @operation
     def search_report(self, report: SearchReport) -> Flow[Outcome]:
-        """Tell the value of a candidate."""
+        """Report the objective value of a candidate in a parameter search."""
         return self.session.command("/cmaes/report", report)
 
     @operation
@@ -127,6 +127,6 @@ class TournamentOperations(Resource):
 
     @operation
     def search_apply(self, search_id: str, setting: str, path: str = "defaults") -> Flow[Outcome]:
-        """Write the best parameters into a setting."""
+        """Write the best parameters found by a search into a cluster setting."""
         body = SearchApply(search_id=search_id, setting=setting, path=path)
         return self.session.command("/cmaes/apply", body)

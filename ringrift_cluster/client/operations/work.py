@@ -1,4 +1,4 @@
-"""Work items, their jobs, and what decides about them."""
+"""Operations on work items, jobs and scheduling."""
 
 from __future__ import annotations
 
@@ -39,14 +39,14 @@ from statemachine.types import Counts, JobProgress, MatchResult, Output, Params
 class WorkOperations(Resource):
     @operation
     def work_add(self, item: NewWork) -> Flow[Added]:
-        """Queue one item; without an id it gets one here, so that repeats add nothing."""
+        """Queue a work item. An ID is generated if none is given, so that retries do not create duplicates."""
         return self.session.change("/work/add", Added, with_id(self.session, item, "work_id", item.work_type))
 
     @operation
     def work_add_many(self, items: Sequence[NewWork]) -> Flow[AddedItems]:
-        """Queue many items, up to 500 in one entry of the log; each is answered for itself.
+        """Queue several work items, up to 500 per Raft log entry, and return a separate result for each.
 
-        OutcomeUnknown may mean that the first ones are queued; a repeat under the same ids adds the rest.
+        After OutcomeUnknown, some of the items may already be queued. Retry with the same IDs to add the rest.
         """
         return self.session.change(
             "/work/add",
@@ -60,18 +60,18 @@ class WorkOperations(Resource):
 
     @operation
     def work(self, work_id: str, view: View = View()) -> Flow[WorkView]:
-        """One item, why it is where it is, and its present or last job."""
+        """Return a work item, the reason for its status, and its current or most recent job."""
         return self.session.get(path_of("work", work_id), WorkView, view)
 
     @operation
     def why(self, work_id: str, view: View = View()) -> Flow[Why]:
-        """Why an item is where it is."""
-        found = yield from self.session.get(path_of("work", work_id), WorkView, view)
-        return found.why
+        """Explain the current status of a work item."""
+        response = yield from self.session.get(path_of("work", work_id), WorkView, view)
+        return response.why
 
     @operation
     def pending(self, query: PendingPage = PendingPage()) -> Flow[PendingItems]:
-        """What waits, best first."""
+        """List the pending work items, most urgent first."""
         return self.session.get("/work/pending", PendingItems, query)
 
     @operation
@@ -84,7 +84,7 @@ class WorkOperations(Resource):
         max_items: int = 1,
         claim_id: str = "",
     ) -> Flow[Claimed]:
-        """Take the best pending items; a repeat under the same claim id gets the same ones."""
+        """Claim the most urgent pending work items. A retry with the same claim ID returns the same items."""
         claim = Claim(
             node_id=node_id,
             claim_id=claim_id or f"claim-{self.session.new_id()}",
@@ -96,7 +96,7 @@ class WorkOperations(Resource):
 
     @operation
     def work_start(self, job: str, fence: int) -> Flow[Outcome]:
-        """The attempt's process runs."""
+        """Report that a claimed job's process has started."""
         return self.session.command("/work/start", Start(job, fence))
 
     @operation
@@ -115,7 +115,7 @@ class WorkOperations(Resource):
         outputs: Sequence[Output] = (),
         match: MatchResult | None = None,
     ) -> Flow[Outcome]:
-        """The attempt succeeded: totals, files and match results count together and once."""
+        """Report that a job succeeded. Its counts, outputs and match result are recorded atomically, exactly once."""
         body = CompleteJob(
             job=job, fence=fence, counts=counts or {}, metrics=metrics or {}, outputs=tuple(outputs), match=match
         )
@@ -132,7 +132,7 @@ class WorkOperations(Resource):
 
     @operation
     def work_retry(self, work_id: str, reason: str = "") -> Flow[Outcome]:
-        """Give an ended item its attempts back."""
+        """Requeue a finished work item and reset its attempt count."""
         return self.session.command("/work/retry", Retry(work_id=work_id, reason=reason))
 
     @operation
@@ -145,22 +145,22 @@ class WorkOperations(Resource):
 
     @operation
     def job_losses(self, job_id: str, *, most: int = 300) -> Flow[JobLosses]:
-        """The losses that a training has reported so far, with so many values of each at most."""
+        """Return the losses that a training job has reported so far, with at most `most` values per series."""
         return self.session.get(f"{path_of('jobs', job_id)}/losses", JobLosses, LossQuery(most=most))
 
     @stream_operation
     def job_log(
         self, job_id: str, *, tail: int = 200, follow: bool = False, stream: str = "stdout"
     ) -> StreamFlow[bytes]:
-        """Emit text of a job's log: the last lines, or with `follow` the whole file and what is added to it."""
-        had = 0
+        """Stream the last `tail` lines of a job's log. With `follow`, stream the whole log and any new output."""
+        offset = 0
         params = {"tail": str(tail), "stream": stream, "follow": "true" if follow else "false"}
         while True:
             yield from self.session.open(
-                f"{path_of('jobs', job_id)}/log", {**params, "offset": str(had)} if had else params
+                f"{path_of('jobs', job_id)}/log", {**params, "offset": str(offset)} if offset else params
             )
             while isinstance(chunk := (yield Next()), bytes):
-                had += len(chunk)
+                offset += len(chunk)
                 yield Emit(chunk)
             if chunk is None or not follow:
                 return
@@ -168,29 +168,29 @@ class WorkOperations(Resource):
 
     @operation
     def schedule(self, view: View = View()) -> Flow[Schedule]:
-        """What is played next and where, and why."""
+        """Return which games are scheduled next, on which nodes, and why."""
         return self.session.get("/schedule", Schedule, view)
 
     @operation
     def node_ranking(self, query: OfWork = OfWork()) -> Flow[NodeRanking]:
-        """The nodes in the order in which they would get an item of a type and config."""
+        """Rank the nodes by scheduling preference for a work item of the given type and config."""
         return self.session.get("/schedule/nodes", NodeRanking, query)
 
     @operation
     def pipeline(self, view: View = View()) -> Flow[PipelineStatus]:
-        """What each stage of the loop does or waits for."""
+        """Return the status of each pipeline stage, including what it is waiting for."""
         return self.session.get("/pipeline/status", PipelineStatus, view)
 
     @stream_operation
     def try_template(self, wanted: Try) -> StreamFlow[Seen]:
-        """Emit each thing that a node sees of a trial. One that breaks off is not repeated."""
+        """Start a trial run of a job template and stream the node's reports. An interrupted run is not retried."""
         yield from self.session.open("/workload/try", {}, body=msgspec.json.encode(wanted))
-        lines = Lines(msgspec.json.Decoder(Seen), "a line of the trial")
+        lines = Lines(msgspec.json.Decoder(Seen), "a line of the trial run's output")
         while isinstance(chunk := (yield Next()), bytes):
-            for seen in lines.take(chunk):
-                yield Emit(seen)
-                if isinstance(seen, Ended | NotTried):
+            for report in lines.take(chunk):
+                yield Emit(report)
+                if isinstance(report, Ended | NotTried):
                     return
         raise OutcomeUnknown(
-            ProblemDocument("outcome_unknown", "the trial broke off: the connection to its node was lost")
+            ProblemDocument("outcome_unknown", "the trial run was interrupted: the connection to its node was lost")
         )
