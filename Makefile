@@ -1,4 +1,4 @@
-# Two commands matter to a newcomer: make demo, make test. Everything is installed into .venv, without root.
+# Start with make demo or make test. Every target installs what it needs into .venv, without root.
 
 PYTHON ?= python3
 VENV := .venv
@@ -6,19 +6,19 @@ BIN := $(VENV)/bin
 DEMO := $(VENV)/.demo
 STAMP := $(VENV)/.installed
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
-# $(call install,EXTRAS): uv takes a quarter of pip's time. It does not know the index that somebody has set for pip.
+# $(call install,EXTRAS): uv is four times as fast as pip, but ignores a package index that is configured for pip.
 comma := ,
 install = @! $(BIN)/python -m pip config list | grep -q '\.index-url=' && $(PIP) -c constraints.txt uv 2>/dev/null \
 	&& $(BIN)/uv pip install --quiet --python $(BIN)/python -c constraints.txt -e '.[$(1)]' 2>/dev/null \
 	|| $(PIP) -c constraints.txt -e '.[$(1)]'
-# PyPI has torch for x86 with CUDA alone, several gigabytes. The index of its makers also has it for the CPU.
+# For x86, PyPI has only the CUDA build of torch, which takes several gigabytes. The PyTorch index has a CPU build.
 TORCH := $(shell sed -n 's/^torch==//p' constraints.txt)
 TORCH_INDEX ?= https://download.pytorch.org/whl/cpu
 # On a machine with NVIDIA GPUs this installs and checks the build that matches the driver; elsewhere it does nothing.
 LIBRARIES := $(BIN)/python -m ringrift_cluster.fleet.libraries
-# On a small machine the processes of the demo share two cores: one thread each.
+# The demo's processes may share only two cores, so each process gets one thread.
 export OMP_NUM_THREADS ?= 1
-# Else Python compiles the whole product at each start of a node.
+# Without bytecode files, Python recompiles every module each time a node starts.
 unexport PYTHONDONTWRITEBYTECODE
 
 SEEDS ?= 40
@@ -52,23 +52,23 @@ $(DEMO): pyproject.toml constraints.txt executors/machine/torch_builds.py
 	@ls -d $(VENV)/lib/*/site-packages/torch-$(TORCH)[+.]* >/dev/null 2>&1 \
 		|| $(PIP) --no-deps 'torch==$(TORCH)+cpu' 2>/dev/null \
 		|| $(PIP) --no-deps --timeout 10 --retries 1 --index-url $(TORCH_INDEX) torch==$(TORCH) 2>/dev/null \
-		|| echo "== no torch $(TORCH) for the CPU at $(TORCH_INDEX): taking PyPI's, which can be several GB (TORCH_INDEX=URL names another index)"
+		|| echo "== no CPU build of torch $(TORCH) at $(TORCH_INDEX); using the PyPI build, which can take several GB (set TORCH_INDEX=URL to use another index)"
 	$(call install,demo)
 	@$(LIBRARIES) check-torch || echo "== jobs on GPUs will fail until that is fixed; then run make clean demo"
 	@touch $@
 
 $(STAMP): $(DEMO)
-	@echo "== installing what the tests need"
+	@echo "== installing the test dependencies"
 	$(call install,demo$(comma)dev)
 	@touch $@
 
-demo: $(DEMO) ## start a cluster on this machine and watch it learn (ARGS="--until-promotions 2 --minutes 20")
+demo: $(DEMO) ## start a local cluster that trains models (ARGS="--until-promotions 2 --minutes 20")
 	@echo "== ringrift-node demo $(ARGS)"
 	@$(BIN)/ringrift-node demo $(ARGS)
 
-test: checks suite ## linters, types and the whole test suite, as in CI
+test: checks suite ## run the linters, the type checker and the test suite, as CI does
 
-quick: $(STAMP) ## ruff and the fastest tests, for everyday use
+quick: $(STAMP) ## run ruff and the fastest tests
 	$(BIN)/ruff check .
 	$(BIN)/python -m pytest -n 2 --dist loadfile -q -m 'not many_cases' $(QUICK)
 
@@ -82,25 +82,25 @@ suite: $(STAMP)
 	@echo "== tests"
 	@$(BIN)/python -m pytest -n 4 --dist loadfile --no-loadscope-reorder -q --ignore=tests/statemachine
 
-coverage: $(STAMP) ## the branches of the agent and of consensus that their own tests reach
+coverage: $(STAMP) ## measure the branch coverage of the agent and Raft tests
 	$(BIN)/coverage run --source=executors/agent,ringrift_cluster/raft -m pytest -q tests/executors tests/ringrift_cluster/raft \
 		--ignore=tests/executors/workloads
 	$(BIN)/coverage report --fail-under=90
 
-lint: $(STAMP) ## style, types and the rules of imports
+lint: $(STAMP) ## check style, types and import rules
 	@echo "== ruff, mypy, import-linter"
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
-state: $(STAMP) ## the tests of the state machine, which reach every branch of it
+state: $(STAMP) ## run the state machine tests and require full branch coverage
 	@echo "== tests of the state machine, with their branch coverage"
 	$(BIN)/coverage run -m pytest -q -m 'not many_cases' tests/statemachine
 	$(BIN)/coverage report --fail-under=100
 	$(BIN)/python -m pytest -q -m many_cases tests/statemachine
 
-constraints: ## take the newest versions that pyproject.toml allows and write them into constraints.txt; then run make test
+constraints: ## update constraints.txt to the newest allowed versions; run make test afterwards
 	rm -rf .venv-newest
 	$(PYTHON) -m venv .venv-newest
 	grep '^torch==' constraints.txt > .venv-newest/torch.txt
@@ -110,63 +110,63 @@ constraints: ## take the newest versions that pyproject.toml allows and write th
 	mv .venv-newest/constraints.txt constraints.txt
 	rm -rf .venv-newest
 
-lowest: $(STAMP) ## the in-process tests with the lowest versions that pyproject.toml allows, in .venv-lowest
+lowest: $(STAMP) ## run the in-process tests with the lowest allowed dependency versions, in .venv-lowest
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python .venv-lowest
 	$(BIN)/uv pip install --quiet --python .venv-lowest/bin/python --resolution lowest-direct -e '.[dev]'
 	.venv-lowest/bin/python -m pytest -n 4 --dist loadfile -q $(IN_PROCESS)
 
-fleet: $(STAMP) ## what 34 unlike GPUs do in 12 hours, in seconds of virtual time (ARGS="--hours 24 --fleet FILE --seed 2"; long run: "--days 60")
+fleet: $(STAMP) ## simulate 12 hours of scheduling on 34 mixed GPUs (ARGS="--hours 24 --fleet FILE --seed 2", or "--days 60")
 	@$(BIN)/python -m tests.fleet $(ARGS)
 	$(LONG_TESTS)
 
-scripts: $(STAMP) ## the shipped templates against a RingRift checkout: CHECKOUT=/opt/ringrift/ai-service SCRIPTS_PYTHON=its/python
+scripts: $(STAMP) ## run the shipped templates against a RingRift checkout (CHECKOUT=DIRECTORY SCRIPTS_PYTHON=INTERPRETER)
 	$(BIN)/python -m tests.checkout $(CHECKOUT) $(SCRIPTS_PYTHON) $(ARGS)
 
-simulate: $(STAMP) ## the whole cluster under virtual time and faults: SEEDS=1000 FIRST_SEED=0 JOBS=2
+simulate: $(STAMP) ## simulate the cluster in virtual time with injected faults (SEEDS=1000 FIRST_SEED=0 JOBS=2)
 	$(BIN)/python -m tests.simulation --seeds $(SEEDS) --first-seed $(FIRST_SEED) --jobs $(JOBS) $(ARGS)
 	$(LONG_TESTS)
 
-simulate-proof: $(STAMP) ## switch off one correction of pysyncobj after the other: the first seed that misses it
+simulate-proof: $(STAMP) ## disable each pysyncobj workaround in turn and print the first seed that fails
 	$(BIN)/python -m tests.simulation --proof --seeds $(SEEDS) --first-seed 1
 
-nemesis: $(STAMP) ## real processes under kills, partitions, full disks (root): SCENARIO="kill-leader" SECONDS=15 SEED=1
+nemesis: $(STAMP) ## inject kills, partitions and full disks into real processes; needs root (SCENARIO="kill-leader" SECONDS=15 SEED=1)
 	$(BIN)/python -m tests.nemesis $(SCENARIO) --seconds $(SECONDS) --seed $(SEED) $(ARGS)
 
-nat: $(STAMP) ## followers that nobody can dial, in network namespaces (root), under a minute
+nat: $(STAMP) ## test followers behind NAT in network namespaces; needs root
 	$(BIN)/python -m pytest -q tests/cluster/test_nat.py
 	$(LONG_TESTS)
 
-chaos: $(STAMP) ## 500 jobs on 4 agents while agents, keepers, programs and voters are killed: SEED=1 ARGS="--jobs 500"
+chaos: $(STAMP) ## run 500 jobs on 4 agents while killing agents, shims, jobs and voters (SEED=1 ARGS="--jobs 500")
 	$(BIN)/python -m tests.chaos --seed $(SEED) $(ARGS)
 	$(LONG_TESTS)
 
-voters: $(STAMP) ## voters of real processes restarted, replaced, removed and moved to TLS under load, three minutes
+voters: $(STAMP) ## restart, replace and remove real voters and enable TLS under load; takes 3 minutes
 	$(BIN)/python -m pytest -q --long voters tests/cluster
 
-upgrade: $(STAMP) ## a cluster of an earlier commit upgraded, put back and upgraded again while it works, five minutes: FROM=9335fff
-	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # which only the commands of earlier releases need
+upgrade: $(STAMP) ## upgrade, roll back and upgrade a loaded cluster of an earlier commit; takes 5 minutes (FROM=9335fff)
+	@$(PIP) -c constraints.txt 'typer>=0.27,<1' # needed only by the CLI of earlier releases
 	$(BIN)/python -m tests.upgrade $(FROM)
 	$(LONG_TESTS)
 
-pythons: $(STAMP) ## a node and jobs on conda-forge's oldest and newest Python and Debian's (needs micromamba; downloads)
+pythons: $(STAMP) ## run a node and jobs on the oldest and newest supported Python; downloads with micromamba
 	$(BIN)/python -m tests.interpreters $(ARGS)
 
-macos: $(STAMP) ## the tests of the commands with the Linux-only calls removed
+macos: $(STAMP) ## run the CLI tests without Linux-only system calls
 	PYTHONPATH=$(CURDIR)/tests/support/macos $(BIN)/python -m pytest -q tests/ringrift_cluster/cli tests/ringrift_cluster/projects
 
-old-python: $(STAMP) ## fleet install on a machine that has only Python 3.10; downloads: PYTHON310=/usr/bin/python3.10
+old-python: $(STAMP) ## test fleet install on a machine that has only Python 3.10; downloads (PYTHON310=/usr/bin/python3.10)
 	RINGRIFT_TEST_PYTHON310=$(or $(PYTHON310),python3.10) $(BIN)/python -m pytest -q --long old-python tests/cluster/test_old_python.py
 
-fuzz: $(STAMP) ## hostile requests and connections, and the exhaustive variants of property tests: EXAMPLES=100
+fuzz: $(STAMP) ## send malformed requests and run the exhaustive property tests (EXAMPLES=100)
 	RINGRIFT_FUZZ_EXAMPLES=$(EXAMPLES) RINGRIFT_TEST_FLOOD=10000 $(BIN)/python -m pytest -q tests/cluster/test_schema.py \
 		tests/ringrift_cluster/raft/test_hostile_peers.py \
 		tests/ringrift_cluster/raft/test_crowds_of_connections.py tests/ringrift_cluster/connections/test_limits.py
 	$(LONG_TESTS)
 
-learning: $(STAMP) ## heuristic tuning from end to end, and the remaining engine modes of the self-play templates
+learning: $(STAMP) ## test heuristic tuning end to end, and the remaining engine modes of the self-play templates
 	$(LONG_TESTS)
 
-bench: $(STAMP) $(VENV)/.bench ## ours, etcd and PostgreSQL in one sitting, ten minutes (ARGS="etcd propose" for parts)
+bench: $(STAMP) $(VENV)/.bench ## benchmark against etcd and PostgreSQL; takes up to 10 minutes (ARGS="etcd propose" selects parts)
 	$(BIN)/python -m tests.bench $(ARGS)
 	$(LONG_TESTS)
 
@@ -174,5 +174,5 @@ $(VENV)/.bench: pyproject.toml constraints.txt
 	-$(PIP) -c constraints.txt -e '.[bench]'
 	@touch $@
 
-clean: ## remove what the other targets made
+clean: ## remove the virtual environments, caches and demo data
 	rm -rf $(VENV) .venv-* .demo .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -75,6 +76,25 @@ def test_the_first_job_completes(tmp_path: Path) -> None:
     finally:
         cluster.stop()
     assert "games=5" in shown
+
+
+@pytest.mark.cluster
+def test_the_rest_submission_of_the_readme_completes(tmp_path: Path) -> None:
+    if not shutil.which("curl"):
+        pytest.skip("curl is not installed")
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    (script,) = re.findall(r"^ringrift-node settings set template/hello.*?state dump$", readme, re.M | re.S)
+    cluster = TestCluster(tmp_path, voters=1, followers=0, cpu_slots=1)
+    try:
+        cluster.start()
+        node = cluster.leader()
+        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        environment = {**os.environ, "PATH": path, "RINGRIFT_API": node.url}
+        script = script.replace("http://127.0.0.1:8770", node.url)
+        subprocess.run(["bash", "-ec", script], env=environment, timeout=60, check=True)
+        eventually(lambda: node.get("/work/hello-1")["work"]["status"] == "completed", "the job to end")
+    finally:
+        cluster.stop()
 
 
 #: the engine of a game in which the model is a number, and the larger one wins more often
