@@ -1,4 +1,5 @@
-"""The HTTP API of a node: a resource a file in `routes/`, declared with FastAPI's decorators, all of them in `app.py`.
+"""The HTTP API of a node. `routes/` has one module per resource, and `app.py` assembles them into one application.
 
-`routing.py` says how a route is written; `routes/matches.py` is a short example.
+Routes are declared with FastAPI's decorators. `routing.py` explains how to write a route; `routes/matches.py` is a
+short example.
 """

@@ -1,4 +1,4 @@
-"""The HTTP API of one node: its routes, and what all of them have in common."""
+"""The ASGI application of a node: collects the routes, dispatches requests and serves the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -28,52 +28,52 @@ log = logging.getLogger("ringrift.api")
 
 TITLE = "ringrift-cluster"
 DESCRIPTION = (
-    "The control plane of a selfplay and training fleet: one replicated log, every node answers. Reads say how "
-    "consistent they are (`consistency`, `index`, `wait`); every answer carries `Ringrift-Index`. Errors are "
-    "problem documents (RFC 9457) with a stable `code`; GET /problems lists them."
+    "A Raft-replicated control plane for self-play training. Any node can serve requests. Reads choose their "
+    "consistency with `consistency`, `index` and `wait`, and every response has a `Ringrift-Index` header. Errors are "
+    "problem documents (RFC 9457) with a stable `code`; GET /problems lists the codes."
 )
 TAGS = {
-    "feed": "The committed log, for nodes that follow it without voting.",
-    "work": "The queue of work items: what should be done, in which order, and why it is not done yet.",
-    "peers": "Who is in the cluster, heard when, offering what.",
-    "gpus": "GPUs: memory, health, jobs, and taking one out of placement.",
-    "status": "What this node is, and what the cluster is doing.",
-    "probes": "Liveness and readiness.",
-    "metrics": "Numbers for Prometheus.",
-    "jobs": "Attempts of work items: one node, one fence, one end.",
-    "schedule": "What is played next and where: shares, priorities, speeds.",
-    "elo": "Ratings of models and baselines, from integer results.",
-    "models": "Trained networks: candidates, champions, former champions.",
-    "games": "Games that were played, to look at, and games against models.",
-    "gauntlets": "Sequential tests that decide promotions.",
-    "branches": "Other ways of learning beside a config, and whether they are better.",
-    "searches": "Searches for the best parameters of a program, by CMA-ES.",
-    "tournaments": "Models and baselines play each other, in rounds or in a bracket.",
-    "tests of two players": "Which of two models, or of two settings of one, is stronger, and by how much.",
-    "tournaments on hosts": "Tournaments whose games are played on hosts that have only an SSH server.",
-    "raft": "The log: who leads, what is committed, what is applied here.",
-    "voters": "Who votes. A change is an entry of the log and counts from the moment it is appended.",
-    "events": "What happened, in the past tense.",
-    "settings": "What all nodes agree on; changed through the log, with a version.",
-    "projects": "Code that travels to the nodes: its versions, and which of them new jobs run.",
-    "artifacts": "Files named by their content.",
-    "sync": "Where files are, and where copies of them are missing.",
-    "state": "The replicated rows themselves.",
-    "relay": "Channels of nodes that nobody can dial, and requests through them.",
-    "workload": "Programs and the templates that start them.",
-    "admin": "For operators.",
-    "fleet": "Machines: which there are, and whether their nodes are up.",
-    "tokens": "Who may do what. A token's secret is shown once; the log knows its hash.",
+    "feed": "The replication stream of committed Raft log entries, for non-voting nodes.",
+    "work": "The work queue: items, their order, and why they are waiting.",
+    "peers": "The nodes of the cluster, with their last heartbeats and their resources.",
+    "gpus": "GPU memory, health and jobs, and draining of individual GPUs.",
+    "status": "The status of this node and of the cluster.",
+    "probes": "Liveness and readiness probes.",
+    "metrics": "Prometheus metrics.",
+    "jobs": "Executions of work items. Each job has one node, one fencing token and one outcome.",
+    "schedule": "Scheduling shares, priorities and measured speeds, which decide what runs next and where.",
+    "elo": "Elo ratings of models and baselines, computed from integer match results.",
+    "models": "Trained models: candidates, champions and former champions.",
+    "games": "Recorded games, and interactive games against models.",
+    "gauntlets": "Gating matches: sequential tests (SPRT) that decide whether a model is promoted.",
+    "branches": "Experiment branches, which fork a game config with other training settings, and their results.",
+    "searches": "Parameter searches with CMA-ES.",
+    "tournaments": "Tournaments of models and baselines, played in rounds or in a bracket.",
+    "tests of two players": "A/B tests, which measure the Elo difference between two models or two search settings.",
+    "tournaments on hosts": "Tournaments that run on SSH hosts, which have no node installed.",
+    "raft": "Raft status: the leader, the commit index and this node's applied index.",
+    "voters": "Raft membership. A change is a Raft log entry and takes effect as soon as it is appended.",
+    "events": "The history of cluster events.",
+    "settings": "Versioned cluster settings, replicated through the Raft log.",
+    "projects": "Code that is distributed to the nodes: its versions, and the version that new jobs use.",
+    "artifacts": "Content-addressed files.",
+    "sync": "Artifact replication: where artifacts are stored and which replicas are missing.",
+    "state": "Raw access to the replicated cluster state.",
+    "relay": "Reverse tunnels to nodes that do not accept inbound connections, and requests forwarded through them.",
+    "workload": "Job templates and the commands that they run.",
+    "admin": "Administrative operations.",
+    "fleet": "The machine inventory, and the status of the node on each machine.",
+    "tokens": "API tokens and their scopes. A token's secret is shown only once; the cluster stores only its hash.",
 }
 
 document_router = APIRouter(include_in_schema=False, route_class=ApiRoute)
 
-#: all that the files in `routes/` have. A path with a name in it hides others that come after it in the same file.
+#: All routers defined in `routes/`. Within a file, a path with a parameter shadows matching paths declared after it.
 ROUTERS = (
     *(
         router
-        for found in iter_modules(route_files.__path__)
-        for router in vars(import_module(f"{route_files.__name__}.{found.name}")).values()
+        for module in iter_modules(route_files.__path__)
+        for router in vars(import_module(f"{route_files.__name__}.{module.name}")).values()
         if isinstance(router, APIRouter)
     ),
     document_router,
@@ -81,40 +81,50 @@ ROUTERS = (
 
 
 def routes() -> list[ApiRoute]:
-    """All routes of the API."""
+    """Return all routes of the API, including aliases."""
     declared = [route for router in ROUTERS for route in router.routes]
-    own = [route for route in declared if isinstance(route, ApiRoute)]
-    if len(own) < len(declared):
+    api_routes = [route for route in declared if isinstance(route, ApiRoute)]
+    if len(api_routes) < len(declared):
         unserved = next(route for route in declared if not isinstance(route, ApiRoute))
         raise TypeError(f"{unserved} would not be served; declare it on an APIRouter with route_class=ApiRoute")
-    return own + [route.under(path) for path, now in ALIASES.items() for route in own if route.path == now]
+    return api_routes + [
+        route.under(path)
+        for path, current_path in ALIASES.items()
+        for route in api_routes
+        if route.path == current_path
+    ]
 
 
 @cache
 def document(version: str) -> bytes:
-    """What the routes say about themselves, as /openapi.json has it."""
+    """Return the OpenAPI document as JSON."""
     tags = [{"name": name, "description": text} for name, text in TAGS.items()]
-    found = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=routes())
-    return msgspec.json.encode(openapi.complete(found, routes()))
+    schema = get_openapi(title=TITLE, version=version, description=DESCRIPTION, tags=tags, routes=routes())
+    return msgspec.json.encode(openapi.complete(schema, routes()))
 
 
 @document_router.get("/openapi.json", dependencies=[READ])
 async def show_document(call: CurrentCall) -> Response:
-    """In a thread: it takes a moment to write it the first time."""
+    """Serve the OpenAPI document. It is built in a thread, because the first call is slow."""
     return Response(await asyncio.to_thread(document, call.services.process.version), media_type="application/json")
 
 
 class Api:
-    """The ASGI application: finds the route of a request, answers what it raises, and counts it.
+    """The ASGI application. It routes requests, converts exceptions to error responses and records metrics.
 
-    Each answer says where in the log it stands.
+    Every response has a header with the applied Raft log index.
     """
 
     def __init__(self, services: Services) -> None:
         self._services = services
-        every = routes()
-        self._fixed = {(method, one.path): one for one in every if not one.param_convertors for method in one.methods}
-        self._named = [one for one in every if one.param_convertors]
+        all_routes = routes()
+        self._fixed = {
+            (method, route.path): route
+            for route in all_routes
+            if not route.param_convertors
+            for method in route.methods
+        }
+        self._named = [route for route in all_routes if route.param_convertors]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         services = self._services
@@ -136,42 +146,44 @@ class Api:
         except Disconnected:
             status = 499
         except BrokenOff as broken:
-            # Returning without the answer's end closes its connection.
+            # Returning without finishing the response closes the connection.
             status = 502
             log.info("event=answer_broke_off path=%s reason=%s", scope["path"], broken)
         except Exception as error:
-            # Whatever a route raises gets an answer; what nobody expected goes on to the server's log as well.
+            # Every exception gets an error response. Unexpected exceptions are also re-raised, so that they are logged.
             if status:
-                raise  # the answer's head is out
+                raise  # The response headers have already been sent.
             problem = problem_of(error, call)
             await problem_response(problem, services, scope["path"])(scope, receive, answer)
             if problem.code == "unexpected":
-                raise  # the server logs the traceback
+                raise  # The server logs the traceback.
         finally:
             if route is not None and route.include_in_schema:
                 self._meter(route_name(scope)).count(status or 500, services.monotonic_s() - started_s)
 
     def _find(self, scope: Scope) -> ApiRoute:
-        """The route of a request; the names in its path are put into the scope. Raises Problem."""
+        """Return the route for a request and store its path parameters in `scope`. Raises Problem if there is none."""
         path: str = scope["path"]
-        # The server leaves the body out.
+        # HEAD is handled as GET; the server omits the body.
         method = "GET" if scope["method"] == "HEAD" else scope["method"]
         scope["path_params"] = {}
         if (fixed := self._fixed.get((method, path))) is not None:
             return fixed
-        if (instead := successor(path)) is not None:
-            raise Problem("gone", instead)
+        if (replacement_hint := successor(path)) is not None:
+            raise Problem("gone", replacement_hint)
         for route in self._named:
             if method in route.methods and (match := route.path_regex.match(path)):
                 scope["path_params"] = {
                     name: route.param_convertors[name].convert(text) for name, text in match.groupdict().items()
                 }
                 return route
-        there = [route.methods for route in (*self._fixed.values(), *self._named) if route.path_regex.match(path)]
-        if taken := set().union(*there):
-            allow = ", ".join(sorted(taken | ({"HEAD"} if "GET" in taken else set())))
-            raise Problem("method_not_allowed", f"{path} takes {allow}, not {method}", {"allow": allow})
-        raise Problem(Code.NOT_FOUND, f"no path {path!r} is served; see /openapi.json")
+        method_sets = [route.methods for route in (*self._fixed.values(), *self._named) if route.path_regex.match(path)]
+        if allowed_methods := set().union(*method_sets):
+            allow = ", ".join(sorted(allowed_methods | ({"HEAD"} if "GET" in allowed_methods else set())))
+            raise Problem(
+                "method_not_allowed", f"{path} does not support {method}; allowed methods: {allow}", {"allow": allow}
+            )
+        raise Problem(Code.NOT_FOUND, f"unknown path {path!r}; see /openapi.json for the available paths")
 
     def _meter(self, route: str) -> RouteMetrics:
         meters = self._services.load.meters
@@ -182,6 +194,6 @@ class Api:
 
 
 def create_app(services: Services) -> Api:
-    """The HTTP API of one node."""
+    """Create the ASGI application of a node."""
     services.links.own_app = app = Api(services)
     return app

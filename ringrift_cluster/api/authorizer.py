@@ -1,12 +1,11 @@
-"""Authenticates requests and authorizes commands by the API tokens in the applied state.
+"""Authenticates requests and authorizes commands, using the API tokens in the cluster state.
 
-    bearer token -- sha256 --> row of the table `tokens` -- its scope --> what the route asks for
+The SHA-256 hash of a bearer token selects a record in the `tokens` table, and that record's scope must grant the scope
+that the route requires. Because the table is keyed by hash, lookup time reveals nothing about the secrets. The
+configured root token is compared in constant time.
 
-The table is keyed by the hash of the secret, so the time of a look-up reveals nothing about secrets; the configured
-token is compared in constant time.
-
-Nodes fetch files from each other with a proof in place of a token, since the other node may not be trusted: an HMAC of
-the path under the hash of their secret, valid for that path only.
+A node that fetches files from another node sends a proof instead of its token, because the other node may not be
+trusted. The proof is an HMAC of the path, keyed with the hash of the sender's secret, and is valid only for that path.
 """
 
 from __future__ import annotations
@@ -63,27 +62,27 @@ from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.locks")
 
-#: a node without a configured token accepts no tokens after this long without a leader: they may be revoked
+#: After this long without a leader, a node with no root token rejects all tokens, since they may have been revoked.
 MAX_SILENCE_MS = 3_600_000
-#: each refusal is counted, and at most one logged in this time
+#: Minimum interval between log messages about denied requests. Every denial is still counted.
 LOG_EVERY_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The token that a request carries. `peer`, if any, is the only node for which it may report."""
+    """The identity of a request's token. If `peer` is set, the token may report only for that node."""
 
     name: str
     scope: Scope
     peer: str = ""
 
 
-#: routes that accept a proof. The node that receives one could replay it, and would gain nothing: it has the file
-#: itself, or is the node that is to start a log; and anybody can probe an address.
+#: Routes that accept a proof instead of a token. The receiving node could replay the proof but would gain nothing: it
+#: already has the file or is itself the node that starts the Raft log, and anyone can probe an address.
 PROOF_ROUTES = frozenset({"GET /artifacts/{digest}", "GET /probes/{peer_id}", "POST /raft/learn"})
 PROOF = "Proof"
 
-#: the caller where no token is required
+#: The caller of requests that require no token.
 ANONYMOUS = Caller("", Scope.ADMIN)
 _ROOT = Caller(ROOT, Scope.ADMIN)
 
@@ -99,20 +98,23 @@ class IncomingRequest(Protocol):
 
 
 def proof(node_id: str, sha256: str, path: str) -> str:
-    """The authorization with which a node reads `path` of another node; `sha256` is of its secret, in hex."""
+    """Return the Authorization header for a node's request to `path`. `sha256` is the node secret's hex digest."""
     mac = hmac.digest(bytes.fromhex(sha256), f"ringrift read {node_id} {path}".encode(), hashlib.sha256)
     return f"{PROOF} {node_id} {mac.hex()}"
 
 
-def _expire(row: Token, state: State, silence_ms: int) -> Token:
-    """The row, marked expired when its time is over, also before the log says so or while there is no leader."""
-    if not row.ended and 0 < row.expires_at_ms <= state.now_ms + silence_ms:
-        return structs.replace(row, ended="expired")
-    return row
+def _expire(token: Token, state: State, silence_ms: int) -> Token:
+    """Return the token, marked as expired if it is past its expiry, even if the cluster has not recorded that yet.
+
+    `silence_ms` is the time without a leader, during which the cluster clock does not advance.
+    """
+    if not token.ended and 0 < token.expires_at_ms <= state.now_ms + silence_ms:
+        return structs.replace(token, ended="expired")
+    return token
 
 
 class Authorizer:
-    """Checks the tokens of requests to one node. `root` is the configured token, which some followers do not have."""
+    """Checks the tokens of requests to one node. `root` is the configured root token, which some followers lack."""
 
     def __init__(self, root: str | None, replica: Replica, monotonic_s: Callable[[], float]) -> None:
         self._root = root.encode() if root else None
@@ -121,96 +123,109 @@ class Authorizer:
         self._began_s = monotonic_s()
         self._logged_s = -LOG_EVERY_S
         self._unlogged = 0
-        #: refusals by their reason
+        #: Number of denied requests, by reason.
         self.refused: Counter[str] = Counter()
 
     def authenticate(self, request: IncomingRequest, needed: Scope, route: str) -> Caller:
-        """The caller, if its token has the scope `needed`. Raises Problem: unauthorized, token_over, forbidden."""
-        scheme, _, given = request.headers.get(b"authorization", b"").partition(b" ")
-        given = given.strip()
-        row: Token | None
-        if (vouched := request.scope.get(RELAYED_CALLER)) is not None:
-            row = self._by_voter(request, vouched, route)
-        elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
-            row = self._by_proof(request, given, route)
-        else:
-            row = self._by_token(request, scheme, given, route)
-        if row is None:
-            return _ROOT
-        if row.ended:
-            raise self._refusal(request, route, "over", "token_over", f"token {row.name!r} is over: {row.ended}")
-        if needed not in GRANTS[row.scope]:
-            sentence = f"token {row.name!r} has the scope {row.scope}, this needs {needed}"
-            raise self._refusal(request, route, "scope", "forbidden", sentence)
-        return Caller(row.name, row.scope, row.peer)
+        """Return the caller if its token grants the scope `needed`.
 
-    def _by_token(self, request: IncomingRequest, scheme: bytes, given: bytes, route: str) -> Token | None:
-        """The row of the token that was sent, None for the configured one."""
-        if scheme.lower() != b"bearer" or not given:
+        Raises Problem with the code `unauthorized`, `token_over` or `forbidden` otherwise.
+        """
+        scheme, _, credentials = request.headers.get(b"authorization", b"").partition(b" ")
+        credentials = credentials.strip()
+        token: Token | None
+        if (relayed_caller := request.scope.get(RELAYED_CALLER)) is not None:
+            token = self._by_voter(request, relayed_caller, route)
+        elif scheme.lower() == b"proof" and route in PROOF_ROUTES:
+            token = self._by_proof(request, credentials, route)
+        else:
+            token = self._by_token(request, scheme, credentials, route)
+        if token is None:
+            return _ROOT
+        if token.ended:
+            raise self._refusal(
+                request, route, "over", "token_over", f"token {token.name!r} is no longer valid: {token.ended}"
+            )
+        if needed not in GRANTS[token.scope]:
+            message = f"token {token.name!r} has scope {token.scope}, but this request requires scope {needed}"
+            raise self._refusal(request, route, "scope", "forbidden", message)
+        return Caller(token.name, token.scope, token.peer)
+
+    def _by_token(self, request: IncomingRequest, scheme: bytes, secret: bytes, route: str) -> Token | None:
+        """Return the record of the request's bearer token, or None if it is the root token."""
+        if scheme.lower() != b"bearer" or not secret:
             raise self._refusal(
                 request, route, "missing", "unauthorized", "send a token as `Authorization: Bearer TOKEN`"
             )
-        if self._root is not None and hmac.compare_digest(given, self._root):
-            # A node may have been given somebody's token as its own. It is good for what it was made for, no more.
+        if self._root is not None and hmac.compare_digest(secret, self._root):
+            # An ordinary API token may have been configured as this node's root token. It keeps its original scope.
             state = self._replica.live_state()
-            known = state is not None and hashlib.sha256(given).hexdigest() in state.index.tokens
-            return self._find(given) if known else None
-        row = self._find(given)
-        if row is None:
-            raise self._unknown(request, route, "no such token is known here")
-        return row
+            is_api_token = state is not None and hashlib.sha256(secret).hexdigest() in state.index.tokens
+            return self._find(secret) if is_api_token else None
+        token = self._find(secret)
+        if token is None:
+            raise self._unknown(request, route, "the token is not known to this node")
+        return token
 
     def _by_voter(self, request: IncomingRequest, caller: RelayedCaller, route: str) -> Token | None:
-        """The row of the caller for whom a voter forwards a request: as known here, else as the voter states it."""
+        """Return the token record of a relayed request's caller, or None for the root token.
+
+        If this node does not know the token, trust the name and scope that the forwarding voter reports.
+        """
         if not caller.name:
-            raise self._refusal(request, route, "missing", "unauthorized", "the voter does not say whose request it is")
+            raise self._refusal(
+                request, route, "missing", "unauthorized", "the forwarding voter did not identify the caller"
+            )
         if caller.name == ROOT:
             return None
         state = self._ready()
-        row = state.tokens.get(caller.name)
-        if row is None:
+        token = state.tokens.get(caller.name)
+        if token is None:
             return Token(caller.name, caller.scope, sha256="", created_at_ms=0, peer=caller.peer)
-        return _expire(row, state, self._silence_ms())
+        return _expire(token, state, self._silence_ms())
 
-    def _by_proof(self, request: IncomingRequest, given: bytes, route: str) -> Token:
-        """The row of the token that the sender proves to have."""
-        node = given.partition(b" ")[0].decode("ascii", "replace")
+    def _by_proof(self, request: IncomingRequest, credentials: bytes, route: str) -> Token:
+        """Verify a proof and return the record of the node token that signed it."""
+        node = credentials.partition(b" ")[0].decode("ascii", "replace")
         state = self._ready()
-        row = state.tokens.get(node_token_name(node))
-        shown = f"{PROOF} ".encode() + given
-        if row is None or not hmac.compare_digest(shown, proof(node, row.sha256, request.scope["path"]).encode()):
-            raise self._unknown(request, route, "the proof is of no node's token known here")
-        return _expire(row, state, self._silence_ms())
+        token = state.tokens.get(node_token_name(node))
+        header = f"{PROOF} ".encode() + credentials
+        if token is None or not hmac.compare_digest(header, proof(node, token.sha256, request.scope["path"]).encode()):
+            raise self._unknown(request, route, "the proof does not match any node token known to this node")
+        return _expire(token, state, self._silence_ms())
 
-    def _find(self, given: bytes) -> Token | None:
+    def _find(self, secret: bytes) -> Token | None:
         state = self._ready()
-        row = state.index.tokens.get(hashlib.sha256(given).hexdigest())
-        return _expire(row, state, self._silence_ms()) if row is not None else None
+        token = state.index.tokens.get(hashlib.sha256(secret).hexdigest())
+        return _expire(token, state, self._silence_ms()) if token is not None else None
 
-    def _unknown(self, request: IncomingRequest, route: str, sentence: str) -> Problem:
-        """A voter that starts has the state of its last snapshot, and the token may be newer than that."""
+    def _unknown(self, request: IncomingRequest, route: str, message: str) -> Problem:
+        """Return the error for an unknown token. It is retryable while this node is catching up.
+
+        A voter starts from its last snapshot, which may be older than the token.
+        """
         if not self._replica.status().ready:
-            return Problem("not_ready", f"{sentence}, and this node has not caught up; ask again in a moment")
-        return self._refusal(request, route, "unknown", "unauthorized", sentence)
+            return Problem("not_ready", f"{message}, but this node is still catching up; retry shortly")
+        return self._refusal(request, route, "unknown", "unauthorized", message)
 
     def _ready(self) -> State:
         state = self._replica.live_state()
         if state is None:
-            why = self._replica.status().trouble or "ask again in a moment"
-            raise Problem("not_ready", f"this node has not got the cluster's state yet: {why}")
+            reason = self._replica.status().trouble or "retry shortly"
+            raise Problem("not_ready", f"this node has not received the cluster state yet: {reason}")
         if self._root is None and self._silence_ms() > MAX_SILENCE_MS:
             raise Problem(
                 "not_ready",
-                "this node has heard of no leader for over an hour, so it cannot know which tokens are still good; "
-                "ask a voter, or look at this node's log on its machine",
+                "this node has had no contact with a leader for over an hour, so it cannot validate tokens; "
+                "send the request to a voter, or check the node log on this node's machine",
             )
         return state
 
     def _silence_ms(self) -> int:
-        """Time without a leader, counted from the start of this process at the earliest."""
+        """Return the time since the last contact with a leader, capped at the uptime of this process."""
         return min(self._replica.status().contact_age_ms, int((self._monotonic_s() - self._began_s) * 1000))
 
-    def _refusal(self, request: IncomingRequest, route: str, reason: str, code: str, sentence: str) -> Problem:
+    def _refusal(self, request: IncomingRequest, route: str, reason: str, code: str, message: str) -> Problem:
         self.refused[reason] += 1
         now = self._monotonic_s()
         if now - self._logged_s >= LOG_EVERY_S:
@@ -220,65 +235,70 @@ class Authorizer:
                 reason,
                 client[0],
                 route,
-                sentence,
+                message,
                 self._unlogged,
             )
             self._logged_s, self._unlogged = now, 0
         else:
             self._unlogged += 1
-        return Problem(code, sentence)
+        return Problem(code, message)
 
     def authorize_command(self, caller: Caller, command: Command) -> Command:
-        """The command as it may be proposed for its caller; those of operators are signed with the token's name.
+        """Authorize a command and return the form to propose. Operator commands are signed with the token's name.
 
-        Raises Problem `forbidden` when the token lacks the scope, or belongs to another node than the command names.
+        Raises Problem `forbidden` if the token lacks the required scope, or if the command reports for a node other
+        than the token's.
         """
         if not caller.name:
             return command
         inner = command.command if isinstance(command, Signed) else command
         effect = inner.command if isinstance(inner, Once) else inner
         kind = str(effect.__struct_config__.tag)
-        needed = REQUIRED_SCOPE.get(type(effect), Scope.ADMIN)
-        if needed not in GRANTS[caller.scope]:
-            raise self._forbidden(f"token {caller.name!r} has the scope {caller.scope}, {kind} needs {needed}")
+        required_scope = REQUIRED_SCOPE.get(type(effect), Scope.ADMIN)
+        if required_scope not in GRANTS[caller.scope]:
+            raise self._forbidden(
+                f"token {caller.name!r} has scope {caller.scope}, but {kind} requires scope {required_scope}"
+            )
         if isinstance(command, Signed) and command.by != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot sign for {command.by!r}")
+            raise self._forbidden(f"token {caller.name!r} cannot sign a command as {command.by!r}")
         if isinstance(effect, RecordAct) and effect.by != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot record an act of {effect.by!r}")
+            raise self._forbidden(f"token {caller.name!r} cannot record an action as {effect.by!r}")
         if isinstance(effect, RedeemToken) and caller.scope is Scope.JOIN and effect.join != caller.name:
-            raise self._forbidden(f"token {caller.name!r} cannot be spent as {effect.join!r}")
+            raise self._forbidden(f"token {caller.name!r} cannot redeem the join token {effect.join!r}")
         if caller.peer:
             for peer in self._nodes_of(effect, caller.peer):
                 if peer != caller.peer and not self._is_gateway(caller.peer, peer):
-                    raise self._forbidden(f"token {caller.name!r} speaks for {caller.peer!r}, not for {peer!r}")
-        # Nodes drain their own GPUs; any other caller who does is an operator.
-        operates = needed is Scope.ADMIN or (isinstance(effect, DrainGpu) and not caller.peer)
-        if operates and not isinstance(command, Signed):
+                    raise self._forbidden(
+                        f"token {caller.name!r} belongs to node {caller.peer!r} and cannot act for {peer!r}"
+                    )
+        # A node may drain its own GPUs. Any other caller that drains a GPU is an operator.
+        is_operator_command = required_scope is Scope.ADMIN or (isinstance(effect, DrainGpu) and not caller.peer)
+        if is_operator_command and not isinstance(command, Signed):
             return Signed(caller.name, command)
         return command
 
-    def _forbidden(self, sentence: str) -> Problem:
+    def _forbidden(self, message: str) -> Problem:
         self.refused["forbidden"] += 1
-        return Problem("forbidden", sentence)
+        return Problem("forbidden", message)
 
     def _nodes_of(self, effect: Struct, node: str) -> Iterable[str]:
-        """The nodes for which a command reports: those that it names, or that run the jobs which it names.
+        """Return the nodes that a command reports for: those that it identifies, or those that run its jobs.
 
-        Any node with access to an object store reports what that holds.
+        Any node with access to an object store may report that store's contents.
         """
         match effect:
             case RecordHeartbeats(beats=beats):
                 return [beat.peer for beat in beats]
-            case RenewJobs(jobs=held):
-                return self._runners(one.job for one in held)
+            case RenewJobs(jobs=renewals):
+                return self._runners(renewal.job for renewal in renewals)
             case AddHolder(peer=store) | DropHolder(peer=store) if store.startswith(STORE):
                 return () if self._has_access(node, store) else (store,)
-        # `peer` is another node where a command says who reports.
-        named = getattr(effect, "by", "") or getattr(effect, "peer", "")
-        return [named] if named else self._runners([getattr(effect, "job", "")])
+        # If a command has a `by` field, that field identifies the reporter and `peer` refers to another node.
+        reporter = getattr(effect, "by", "") or getattr(effect, "peer", "")
+        return [reporter] if reporter else self._runners([getattr(effect, "job", "")])
 
     def _is_gateway(self, gateway: str, host: str) -> bool:
-        """Whether a node runs the agent of a host that is reached over SSH."""
+        """Return whether the node `gateway` manages the SSH host `host`."""
         state = self._replica.live_state()
         setting = state.host(host) if state is not None else None
         return setting is not None and setting.gateway == gateway
@@ -288,13 +308,15 @@ class Authorizer:
         return state is not None and peer in state.index.store_nodes.get(store, ())
 
     def _runners(self, jobs: Iterable[str]) -> list[str]:
-        """The nodes that run these jobs. An unknown job is left to the state machine, which checks its fence."""
+        """Return the nodes that run these jobs. Unknown jobs are skipped; the state machine checks their fencing
+        tokens.
+        """
         state = self._replica.live_state()
         rows = (state.jobs.get(job) for job in jobs) if state is not None else ()
         return [row.peer for row in rows if row is not None]
 
 
-#: the scope that a token needs to propose a command; all others are for administrators
+#: The scope required to propose each command. Commands that are not listed require the admin scope.
 REQUIRED_SCOPE: dict[type[Struct], Scope] = {
     **dict.fromkeys(
         (

@@ -1,4 +1,4 @@
-"""One request, as its route sees it: the node that answers, the caller, and the body."""
+"""The per-request context that a route receives: the node's services, the caller and the request body."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from statemachine.types import Scope
 
 
 class Call:
-    """Made once for each request; every route takes it as `call: CurrentCall`."""
+    """The context of one HTTP request. A route receives it as `call: CurrentCall`."""
 
     __slots__ = ("caller", "closes", "headers", "index", "needs", "receive", "scope", "services", "status")
 
@@ -22,23 +22,23 @@ class Call:
         self.scope = scope
         self.receive = receive
         self.headers: dict[bytes, bytes] = dict(scope["headers"])
-        #: the applied index the answer was computed at; None is this replica's present one
+        #: The applied index at which the response was computed. None means the replica's current index.
         self.index: int | None = None
-        #: the status of the answer; 0: the one that its route declares
+        #: The response status. 0 means the status that the route declares.
         self.status = 0
-        #: the connection ends with the answer, because the client may still have much to say
+        #: Whether to close the connection after the response, because much of the request body may be unread.
         self.closes = False
-        #: whose token the request carries
+        #: The identity of the request's token.
         self.caller: Caller = ANONYMOUS
-        #: what that token must be good for; None: the route asks for none
+        #: The scope that the route requires, or None if it requires no token.
         self.needs: Scope | None = None
 
     def header(self, name: bytes) -> str:
-        """One request header (lower-case name), or an empty text."""
+        """Return the request header with this lower-case name, or an empty string."""
         return self.headers.get(name, b"").decode("latin-1")
 
     def authorize(self, needs: Scope) -> None:
-        """Find out who calls. Raises Problem when the token is not good for `needs`."""
+        """Authenticate the caller. Raises Problem if the token does not grant the scope `needs`."""
         authorizer = self.services.authorizer
         if authorizer is not None:
             self.caller = authorizer.authenticate(self, needs, route_name(self.scope))
@@ -46,7 +46,7 @@ class Call:
         self.needs = needs
 
     def admitted(self) -> bool:
-        """Whether the token is still good, for answers that go on for a while."""
+        """Return whether the caller's token is still valid. Long-running responses check this periodically."""
         authorizer = self.services.authorizer
         if authorizer is not None and self.needs is not None:
             try:
@@ -56,11 +56,13 @@ class Call:
         return True
 
     async def body(self) -> bytes:
-        """The whole body. Raises Problem when it is over the limit and Disconnected when it never ends."""
+        """Read the whole body. Raises Problem if it is too large, and Disconnected if the client disconnects."""
         limit_bytes = self.services.limits.body_bytes
-        announced = self.headers.get(b"content-length", b"0")
-        if announced.isdigit() and int(announced) > limit_bytes:
-            raise Problem("too_large", f"the body is {int(announced)} bytes; at most {limit_bytes} are taken")
+        content_length = self.headers.get(b"content-length", b"0")
+        if content_length.isdigit() and int(content_length) > limit_bytes:
+            raise Problem(
+                "too_large", f"the request body is {int(content_length)} bytes; the limit is {limit_bytes} bytes"
+            )
         message = await self.receive()
         if message["type"] == "http.disconnect":
             raise Disconnected
@@ -70,7 +72,7 @@ class Call:
         return await self._gathered(message, limit_bytes)
 
     async def _gathered(self, message: Any, limit_bytes: int) -> bytes:
-        """A body that comes in parts. All of them together are bounded, however slowly each one comes."""
+        """Read a body that arrives in chunks, enforcing both the per-request and the node-wide size limit."""
         services = self.services
         parts: list[bytes] = []
         size = 0
@@ -81,9 +83,11 @@ class Call:
                 size += len(part)
                 services.load.gathered_bytes += len(part)
                 if size > limit_bytes:
-                    raise Problem("too_large", f"the body is over {limit_bytes} bytes; send it in smaller parts")
+                    raise Problem(
+                        "too_large", f"the request body exceeds {limit_bytes} bytes; split it into smaller requests"
+                    )
                 if services.load.gathered_bytes > services.limits.bodies_bytes:
-                    text = "too many large bodies are being received here; come back or ask another node"
+                    text = "this node is receiving too many large requests; retry later or use another node"
                     raise Problem("busy", text)
                 if not message.get("more_body", False):
                     return b"".join(parts)
@@ -95,6 +99,6 @@ class Call:
 
 
 def route_name(scope: MutableMapping[str, Any]) -> str:
-    """A route as metrics and the authorizer know it: `GET /work/{work_id}`."""
+    """Return the route name that metrics and the authorizer use, such as `GET /work/{work_id}`."""
     method = "GET" if scope["method"] == "HEAD" else scope["method"]
     return f"{method} {scope['route'].path_format}"

@@ -1,6 +1,7 @@
-"""What the routes of a node work with: its replica, files, agent and limits.
+"""The node services that API routes use: the replica, files, agent and limits.
 
-The API never learns which kind of replica it has, nor how heartbeats travel, so tests compose it from plain objects.
+The API does not depend on the kind of replica or on how heartbeats are delivered, so tests can build it from plain
+objects.
 """
 
 from __future__ import annotations
@@ -48,19 +49,19 @@ from statemachine.query_results import Alarm
 from statemachine.replica import Replica
 from statemachine.types import Beat
 
-#: upper bounds in seconds of the latency histogram
+#: Upper bounds of the latency histogram's buckets, in seconds.
 BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 
 
 @dataclass(slots=True)
 class RouteMetrics:
-    """One route's requests by status, and the histogram of their times."""
+    """The request counts by status and the latency histogram of one route."""
 
     method: str
     path: str
     by_status: dict[int, int] = field(default_factory=dict)
     seconds: float = 0.0
-    #: one more than BOUNDS: the last bucket is everything above
+    #: One count per entry of `BOUNDS`, plus an overflow bucket.
     buckets: list[int] = field(default_factory=lambda: [0] * (len(BOUNDS) + 1))
 
     def count(self, status: int, seconds: float) -> None:
@@ -70,42 +71,42 @@ class RouteMetrics:
 
 
 class Heartbeats(Protocol):
-    """Where a sign of life goes: into the next batch on a voter, to a voter elsewhere."""
+    """Delivers heartbeats. A voter adds them to its next batch, and any other node sends them to a voter."""
 
     async def record(self, beat: Beat) -> int:
-        """Return the index at which the heartbeat was applied.
+        """Record a heartbeat and return the index at which it was applied.
 
-        Raises ReplicaError, or statemachine.errors.Refused when the command was refused.
+        Raises ReplicaError, or statemachine.errors.Refused if the command was rejected.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class ShutdownOrder:
-    """How this node should leave."""
+    """A request to shut down this node."""
 
     reason: str
     stop_jobs: bool
-    #: the process begins anew once it has left
+    #: Whether the process restarts after the shutdown.
     restart: bool = False
 
 
 @dataclass(slots=True)
 class Process:
-    """What the process of this node says of itself, and how it ends."""
+    """The status of the node process, and the callback that shuts it down."""
 
-    #: begins to stop the process and returns at once
+    #: Starts the shutdown and returns immediately.
     shutdown: Callable[[ShutdownOrder], None]
-    #: true once the process is leaving, so that streams end
+    #: Returns true once the process is shutting down, so that streaming responses can finish.
     closing: Callable[[], bool] = bool
-    #: seconds since each essential loop last turned (consensus, http, agent)
+    #: Seconds since the last iteration of each essential loop (consensus, http, agent).
     loop_ages: Callable[[], Mapping[str, float]] = dict
     loops: Callable[[], Mapping[str, LoopStatus]] = dict
-    #: further numbers for /metrics: name without prefix, ending in _total when it only grows
+    #: Additional values for /metrics, by unprefixed name. The names of counters end in _total.
     counters: Callable[[], Mapping[str, float]] = dict
-    #: what is open to the network because of --insecure, in a sentence
+    #: A description of what --insecure exposes to the network.
     exposure: str = ""
-    #: what is wrong on this machine and wants its operator, in sentences
+    #: Messages about problems on this machine that need an operator's attention.
     complaints: Callable[[], tuple[str, ...]] = tuple
     version: str = __version__
     started_s: float = field(default_factory=time.monotonic)
@@ -117,27 +118,28 @@ class Files:
 
     blobs: BlobStore
     logs: Logs
-    #: where templates are tried outside the queue; None: not here
+    #: Directory for trial runs of templates outside the queue. None if this node does not run trials.
     trials: Path | None = None
-    #: has the secrets that programs need
+    #: File with the secrets that jobs need in their environment.
     program_env_file: Path | None = None
-    #: has a program read a game of a file, by its number, within so many seconds; None: not here
+    #: Reads one game from a games file. The arguments are the file, the game number and a timeout in seconds. None if
+    #: this node does not support it.
     read_game: Callable[[str, int, float], Awaitable[tuple[Position, ...]]] | None = None
-    #: has a model answer a person: its digest, the moves of the game, which player the person is, and within how many
-    #: seconds; None: not here
+    #: Computes a model's replies in an interactive game. The arguments are the model digest, the moves so far, the
+    #: human's player number and a timeout in seconds. None if this node does not support it.
     play: Callable[[str, tuple[str, ...], int, float], Awaitable[tuple[Turn, ...]]] | None = None
-    #: what this node does about its files; None before its agent has begun
+    #: Returns this node's artifact storage status, or None before the agent has started.
     storage: Callable[[], StorageStatus | None] = lambda: None
-    #: the files of other clusters that this node keeps; None before its agent has started
+    #: Returns the files of other clusters that this node stores, or None before the agent has started.
     orphans: Callable[[], NodeOrphans | None] = lambda: None
-    #: begins to get a file from an object store; false when this node has no access to the one that has it
+    #: Starts fetching a file from an object store. Returns false if this node has no access to the store that has it.
     bring: Callable[[str], bool] = lambda digest: False
-    #: below which free space this node takes no work
+    #: The free disk space below which this node accepts no jobs.
     disk_floor: DiskFloor = field(default_factory=DiskFloor)
-    #: what is sent and received of the store
+    #: Limits the transfers to and from the artifact store.
     gate: UploadLimiter = field(default_factory=UploadLimiter, init=False)
     uploads: UploadReceiver = field(init=False)
-    #: of the trainings that ran here
+    #: The loss curves of the training jobs that ran on this node.
     losses: LossFiles = field(init=False)
 
     def __post_init__(self) -> None:
@@ -147,37 +149,37 @@ class Files:
 
 @dataclass(slots=True)
 class NodeLinks:
-    """How this node reaches others, and they it."""
+    """The connections between this node and other nodes."""
 
-    #: for requests passed on to other nodes
+    #: Client for requests that are forwarded to other nodes.
     http: httpx.AsyncClient | None = None
     feed: AsgiApp | None = None
-    #: where followers hold their channels; None: this node does not vote
+    #: Accepts the reverse tunnels of followers. None if this node is not a voter.
     tunnel_server: TunnelServer | None = None
-    #: this node's own channel; None: it votes, and is dialled
+    #: Returns the status of this node's reverse tunnel. None on a voter, which accepts direct connections.
     channel: Callable[[], OwnChannel] | None = None
-    #: the voter through which a node was reached last
+    #: For each node, the voter through which it was last reached.
     channel_voters: dict[str, str] = field(default_factory=dict)
-    #: the application that answers here, once it is made
+    #: This node's ASGI application, once it has been created.
     own_app: AsgiApp | None = None
 
 
 @dataclass(slots=True)
 class RequestLoad:
-    """What the requests of this moment take, and what all of them took."""
+    """The resources that requests currently use, and cumulative request metrics."""
 
-    #: bytes of bodies that are being received in parts
+    #: Total bytes buffered for request bodies that are arriving in chunks.
     gathered_bytes: int = 0
     streams: int = 0
-    #: blocking reads
+    #: Number of blocking reads in progress.
     waits: int = 0
-    #: one for each route that was asked, by its name
+    #: Metrics by route name, for each route that has been requested.
     meters: dict[str, RouteMetrics] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
 class Services:
-    """What the node gives to its API, and what the routes of one node share."""
+    """The services that a node provides to its API, and the state that its routes share."""
 
     replica: Replica
     heartbeats: Heartbeats
@@ -187,33 +189,33 @@ class Services:
     links: NodeLinks = field(default_factory=NodeLinks)
     load: RequestLoad = field(default_factory=RequestLoad, init=False)
     limits: ApiLimits = field(default_factory=ApiLimits)
-    #: node id to "http://host:port" of the voters that the cluster began with
+    #: The "http://host:port" address of each of the cluster's initial voters, by node ID.
     voters: Mapping[str, str] = field(default_factory=dict)
-    #: what this node is called, for requests of browsers
+    #: This node's host names, used to validate requests from browsers.
     names: Names = field(default_factory=Names)
-    #: begins a log here that a leader may make a voter's; None: this node cannot
+    #: Starts a local Raft log so that the leader can add this node as a voter. None if this node cannot become one.
     learn: Callable[[], Awaitable[Learner]] | None = None
-    #: this node's GPUs in full, as of the last look
+    #: Returns the latest full telemetry of this node's GPUs.
     gpus: Callable[[], Sequence[Telemetry]] = tuple
-    #: runs the checks of `doctor` for this node or one of its SSH hosts
+    #: Runs the `doctor` checks for this node or one of its SSH hosts.
     doctor: Callable[[str], Awaitable[DoctorReport]] | None = None
-    #: what autoscaling decided last; None: this node does not lead
+    #: Returns the autoscaler's latest decision, or None if this node is not the leader.
     scaling: Callable[[], ScalingDecision | None] = lambda: None
-    #: figures over time; None: this node does not vote
+    #: The time series of metrics. None if this node is not a voter.
     history: HistoryStore | None = None
-    #: what they will lead to when they go on
+    #: Returns the alerts that are predicted from trends in the metrics history.
     trends: Callable[[], tuple[Alarm, ...]] = tuple
     ratings: Ratings = field(default_factory=Ratings, init=False)
     worries: KnownWorries = field(default_factory=KnownWorries, init=False)
-    #: a page that is open asks for them every half minute
+    #: Cached pipeline status, which each open dashboard requests every 30 seconds.
     pipelines: Kept[Pipeline] = field(default_factory=lambda: Kept(times=4), init=False)
-    #: tries a template, or did last
+    #: The running or most recent trial run of a template.
     trial: TemplateTrial | None = field(default=None, init=False)
-    #: the configured token, which is good for everything
+    #: The configured root token, which is authorized for everything.
     token: str | None = None
-    #: ask for tokens although none is configured here: the node joined a cluster that does
+    #: Whether tokens are required even without a root token, because this node joined a cluster that requires them.
     guarded: bool = False
-    #: None: everything is open to everybody
+    #: None if authentication is disabled.
     authorizer: Authorizer | None = field(default=None, init=False)
     monotonic_s: Callable[[], float] = time.monotonic
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
@@ -224,10 +226,10 @@ class Services:
             self.authorizer = Authorizer(self.token, self.replica, self.monotonic_s)
 
     def leader_address(self) -> str | None:
-        """The HTTP address of the present leader, where it is known."""
+        """Return the HTTP address of the current leader, or None if it is unknown."""
         leader = self.replica.status().leader_id
         return self.voter_address(leader) if leader else None
 
     def voter_address(self, node: str) -> str | None:
-        """The HTTP address of a voter: as the log says it, else as this node was told."""
+        """Return a voter's HTTP address from the cluster state, falling back to this node's configuration."""
         return urls_in_log(self.replica.live_state()).get(node) or self.voters.get(node)

@@ -1,4 +1,4 @@
-"""What the function of a route asks for: the call, a query, a body, and what the caller's token must be good for."""
+"""Annotations with which a route declares its request context, query, body and required token scope."""
 
 from __future__ import annotations
 
@@ -20,42 +20,44 @@ T = TypeVar("T")
 
 
 def _given() -> None:
-    """FastAPI leaves a parameter with this dependency alone; `ApiRoute` gives it."""
+    """Mark a parameter as supplied by `ApiRoute`, so that FastAPI does not interpret it."""
 
 
-#: `call: CurrentCall`, the first parameter of a route
+#: `call: CurrentCall` is the first parameter of a route.
 CurrentCall = Annotated[Call, Depends(_given)]
-#: `state: CurrentState` in its place, for a route that only reads: a short pure function of the rows. It runs on the
-#: view that the query asks for, perhaps on the thread that applies entries.
+#: `state: CurrentState` replaces `call` in a read-only route, which must be a short, pure function of the state. It
+#: runs at the consistency that the query requests, possibly on the thread that applies Raft log entries.
 CurrentState = Annotated[State, Depends(_given)]
-#: `query: Query[WorkFilter]`: the parameters of the query as a Struct
+#: `query: Query[WorkFilter]` receives the query parameters as a Struct.
 Query = Annotated[T, Depends(_given)]
-#: `body: Body[Cancel]`: the body, JSON or msgpack, as a Struct
+#: `body: Body[Cancel]` receives the JSON or msgpack request body as a Struct.
 Body = Annotated[T, Depends(_given)]
 
 _token = HTTPBearer(scheme_name="token", auto_error=False)
-#: `dependencies=[READ]`: the token must be good for reading. Without tokens in the cluster everybody may.
+#: `dependencies=[READ]` requires a token with the read scope. A cluster without tokens allows every request.
 READ = Security(_token, scopes=[Scope.READ])
 NODE = Security(_token, scopes=[Scope.NODE])
 SUBMIT = Security(_token, scopes=[Scope.SUBMIT])
 ADMIN = Security(_token, scopes=[Scope.ADMIN])
 JOIN = Security(_token, scopes=[Scope.JOIN])
-#: `dependencies=[READ, STREAM]`: one of the bounded number of streams, until the answer is over
+#: `dependencies=[READ, STREAM]` counts the request against the limit on open streams until the response ends.
 STREAM = Depends(_given)
 
 
 def unsupported_dependencies(dependant: Dependant) -> list[str]:
-    """Name the dependencies of a route that `ApiRoute` does not implement. FastAPI's resolver never runs them."""
+    """Return the dependencies of a route that `ApiRoute` does not implement. FastAPI's resolver never runs them."""
     calls = (dependency.call for dependency in dependant.dependencies)
     return [getattr(call, "__name__", repr(call)) for call in calls if call is not _given and call is not _token]
 
 
 @contextmanager
 def open_stream(services: Services) -> Iterator[None]:
-    """Raises Problem when there are too many."""
-    bound = services.limits.streams
-    if services.load.streams >= bound:
-        raise Problem("too_many_streams", f"{bound} streams are open here; ask another node or come back")
+    """Count an open stream for the duration of the context. Raises Problem if the limit is reached."""
+    limit = services.limits.streams
+    if services.load.streams >= limit:
+        raise Problem(
+            "too_many_streams", f"too many open streams on this node (limit {limit}); retry later or use another node"
+        )
     services.load.streams += 1
     try:
         yield

@@ -1,4 +1,4 @@
-"""Exceptions that leave a route, as problem documents, and the headers that every answer has."""
+"""Converts the exceptions of routes to problem documents, and builds the headers that every response has."""
 
 from __future__ import annotations
 
@@ -29,26 +29,26 @@ Header = tuple[bytes, bytes]
 
 
 def problem_of(error: Exception, call: Call) -> Problem:
-    """What a route raised, as a problem of the table; `unexpected` is a mistake of this node."""
+    """Convert an exception from a route to a Problem. The code `unexpected` indicates a bug in this node."""
     if isinstance(error, Problem | Refused | ReplicaError):
         return as_problem(error)
-    if isinstance(error, OSError) and (trouble := trouble_behind(error, call.services.files.blobs.root)) is not None:
-        return Problem("no_room" if trouble.is_full else "not_ready", f"on this node {trouble}")
-    # The client learns only where to look.
-    asked = f"{call.scope['method']} {call.scope['path']}"
-    return Problem("unexpected", f"{asked} failed with {type(error).__name__}; the node's log says more")
+    if isinstance(error, OSError) and (disk_error := trouble_behind(error, call.services.files.blobs.root)) is not None:
+        return Problem("no_room" if disk_error.is_full else "not_ready", f"on this node {disk_error}")
+    # Do not reveal the exception's details to the client.
+    request_line = f"{call.scope['method']} {call.scope['path']}"
+    return Problem("unexpected", f"{request_line} failed with {type(error).__name__}; see the node log for details")
 
 
 def rejection_problem(rejected: Rejected) -> Problem:
-    """A refusal of the state machine; a code of a newer release than this one counts as a conflict."""
+    """Convert a state machine rejection to a Problem. An unknown code from a newer release becomes a conflict."""
     return Problem(rejected.code if rejected.code in TABLE else Code.CONFLICT, rejected.detail)
 
 
 def added_headers(call: Call, given: Iterable[Header]) -> list[Header]:
-    """What every answer says besides: where in the log it stands, and who leads."""
+    """Return the headers to add to a response: the applied Raft log index and the current leader."""
     headers = [(b"connection", b"close")] if call.closes else []
     if b"ringrift-index" in dict(given):
-        return headers  # the feed says itself where it stands
+        return headers  # The replication stream sets its own index header.
     status = call.services.replica.status()
     headers.append((b"ringrift-index", b"%d" % (status.applied if call.index is None else call.index)))
     if status.leader_id:
@@ -57,7 +57,7 @@ def added_headers(call: Call, given: Iterable[Header]) -> list[Header]:
 
 
 def problem_response(problem: Problem, services: Services, instance: str) -> Response:
-    """A problem as the answer to a request; `instance` is the request's path."""
+    """Return the HTTP response for a Problem. `instance` is the path of the request."""
     leader = services.replica.status().leader_id
     hint = LeaderHint(leader, services.leader_address()) if leader else None
     body = msgspec.json.encode(problem_document(problem, instance, hint))

@@ -1,6 +1,6 @@
-"""The examples of /openapi.json, by type: one small cluster, seen from every route.
+"""Example request and response bodies for /openapi.json, by type. All of them describe the same small cluster.
 
-A missing field of a body is answered with the example of that body too.
+The error for a missing field of a request body also includes that body's example.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ VERSION = ProjectVersion(
 )
 MACHINE = st.Machine(address="10.0.0.21", user="root", role="gpu_selfplay", gpu="8x RTX 4090", source="hosts.yaml")
 
-#: bodies of routes that answer with an `Outcome`, each with its result
+#: Request bodies of the routes that respond with an `Outcome`, each paired with its result.
 _COMMANDS: tuple[tuple[object, object], ...] = (
     (abtests.AbTestGames(test_id="deeper-1", game_id="arena-78", winner="model_a"), {"match": "arena-78"}),
     (abtests.AbTestCancel("deeper-1", "the wrong models"), "cancelled"),
@@ -100,9 +100,9 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (RenewJobs(jobs=(PROGRESS,)), {"over": [], "stop": []}),
     (COMPLETION, {"published": True}),
     (FailJob(job="sp-1.1", fence=12, error_class="user", error="exit code 1: no such option"), "pending"),
-    (ReleaseJob(job="sp-1.1", fence=12, reason="no room"), "pending"),
+    (ReleaseJob(job="sp-1.1", fence=12, reason="not enough disk space"), "pending"),
     (StopJob(job="sp-1.1", fence=12, reason="the node is needed elsewhere"), True),
-    (matches.NodeVoiding(node_id="gpu-1", reason="its memory is broken", max_age_seconds=86_400), 12),
+    (matches.NodeVoiding(node_id="gpu-1", reason="faulty memory", max_age_seconds=86_400), 12),
     (
         models.Promotion(config="hex8_2p", model=DIGEST, reason="wins in the arena", previous=CHAMPION),
         {"model": DIGEST, "previous": CHAMPION},
@@ -150,7 +150,7 @@ _COMMANDS: tuple[tuple[object, object], ...] = (
     (work.Cancel("sp-1", "superseded"), "cancelled"),
     (work.Retry(work_id="sp-1", reason="the disk was replaced", request_id="r-1"), "pending"),
 )
-#: other bodies
+#: Request bodies of all other routes.
 _BODIES = (
     abtests.NewAbTest(test_id="deeper-1", config="hex8_2p", model_a="champion", model_b="random"),
     admin.Shutdown("kernel update"),
@@ -197,8 +197,8 @@ _BODIES = (
     orphans.OrphanPurge("gpu-1", [DIGEST]),
     orphans.BucketClaim("store:models/ringrift"),
 )
-#: what fields of answers hold, by their names (that of a map with a dot for its values); others hold `...`, a number or
-#: true. Fields with a default are left out.
+#: Example values of response fields, by field name. A name with a trailing dot applies to the values of a map. Other
+#: fields get `...`, a number or true. Fields that have a default are omitted.
 _FIELDS: dict[str, object] = {
     **dict.fromkeys(("config", "configs", "totals", "champions"), "hex8_2p"),
     **dict.fromkeys(("digest", "hash", "model", "candidate", "champions."), DIGEST),
@@ -226,7 +226,7 @@ _FIELDS: dict[str, object] = {
 
 
 def _made(kind: inspect.Type, name: str = "") -> Any:
-    """Plain data of a type, for a field of this name."""
+    """Return an example value of type `kind`, as plain data, for a field called `name`."""
     match kind:
         case inspect.Metadata():
             return _made(kind.type, name)
@@ -239,7 +239,7 @@ def _made(kind: inspect.Type, name: str = "") -> Any:
         case inspect.ListType() | inspect.VarTupleType():
             return [_made(kind.item_type, name)]
         case inspect.TupleType():
-            return [_made(one, name) for one in kind.item_types]
+            return [_made(item_type, name) for item_type in kind.item_types]
         case inspect.DictType():
             return {_made(kind.key_type, name): _made(kind.value_type, f"{name}.")}
         case inspect.EnumType():
@@ -256,12 +256,12 @@ def _made(kind: inspect.Type, name: str = "") -> Any:
 
 
 _RESULTS = {type(body): result for body, result in _COMMANDS}
-EXAMPLES: dict[type, object] = {type(one): one for one in (*(body for body, _ in _COMMANDS), *_BODIES)}
-_PARTS = EXAMPLES | {type(one): one for one in (GPU, PEER, RESULT, MACHINE, VERSION)}
+EXAMPLES: dict[type, object] = {type(example): example for example in (*(body for body, _ in _COMMANDS), *_BODIES)}
+_PARTS = EXAMPLES | {type(example): example for example in (GPU, PEER, RESULT, MACHINE, VERSION)}
 
 
 def answer(kind: type, bodies: Sequence[type]) -> object:
-    """An answer to a body of one of these types."""
+    """Return an example response of type `kind` for a route that accepts the request types `bodies`."""
     return (
         Outcome(_RESULTS[bodies[0]], 1204) if kind is Outcome else msgspec.convert(_made(inspect.type_info(kind)), kind)
     )

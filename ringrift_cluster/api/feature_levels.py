@@ -1,4 +1,4 @@
-"""Commands that the cluster's feature level does not allow yet, refused in the words of whoever asked for them."""
+"""Rejects commands that require a higher feature level than the cluster has, naming the feature in user terms."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from statemachine.commands.work import AddWork2
 from statemachine.replica import Consistency
 from statemachine.settings import codec as settings_codec
 
-#: what somebody wants with a command; those of the leader alone have no words
+#: The user-facing feature that each command belongs to. Commands that only the leader proposes are not listed.
 ASKED: dict[type[Struct], str] = {
-    **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or test of two players"),
-    **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a search for parameters"),
+    **dict.fromkeys((StartPlan, RecordMeeting, EndPlan), "a tournament or A/B test"),
+    **dict.fromkeys((StartSearch, TellCandidate, EndSearch), "a parameter search"),
     **dict.fromkeys((StartBranches, EndBranch, TakeOverBranch, TakeBackBranch), "a branch"),
-    StartPopulation: "a population",
-    VoidNodeMatches: "taking out the matches of a whole node",
-    KeepModel: "keeping a model with its games",
-    ReproduceModel: "making a model again",
+    StartPopulation: "population-based training",
+    VoidNodeMatches: "voiding all matches of a node",
+    KeepModel: "pinning a model and its games",
+    ReproduceModel: "reproducing a model",
     AddGames: "adding games",
     RemoveArtifacts: "removing files",
     RegisterOrphan: "registering files of another cluster",
@@ -40,7 +40,7 @@ ASKED: dict[type[Struct], str] = {
 
 
 def level_for(command: Command) -> int:
-    """The feature level that a command needs, that of the group of settings included."""
+    """Return the feature level that a command requires. A setting change requires the level of its group."""
     effect = effect_of(command)
     if isinstance(effect, ChangeSetting):
         return settings_codec.GROUP_LEVELS.get(effect.name.partition("/")[0], 1)
@@ -50,10 +50,10 @@ def level_for(command: Command) -> int:
 def asked_for(effect: Effect) -> str:
     if isinstance(effect, AddWork2):
         first = effect.takes[0]
-        return f"the input {first.name!r} that the item {first.work!r} makes"
+        return f"using the output of work item {first.work!r} as the input {first.name!r}"
     if isinstance(effect, ChangeSetting):
         return (
-            "renting a type again after its machines failed"
+            "re-enabling a machine type after launch failures"
             if effect.name == "rentals"
             else f"the setting {effect.name}"
         )
@@ -61,27 +61,27 @@ def asked_for(effect: Effect) -> str:
 
 
 async def too_early(call: Call, commands: Iterable[Command]) -> dict[int, str]:
-    """Which commands need a higher level than the cluster has, by their places, and what to say about them."""
+    """Return an error message, by command index, for each command that requires a higher feature level."""
     state = call.services.replica.live_state()
     if state and state.cluster.feature_level >= SUPPORTED_FEATURE_LEVEL:
         return {}
-    later = {place: command for place, command in enumerate(commands) if level_for(command) > 1}
-    if not later or (state and state.cluster.feature_level >= max(map(level_for, later.values()))):
+    gated_commands = {index: command for index, command in enumerate(commands) if level_for(command) > 1}
+    if not gated_commands or (state and state.cluster.feature_level >= max(map(level_for, gated_commands.values()))):
         return {}
-    # This node may not have heard yet that the level was raised.
+    # Use a linearizable read, because this node may not have applied a recent increase of the level yet.
     level = await read_state(
         call, lambda state: state.cluster.feature_level, View(consistency=Consistency.LINEARIZABLE)
     )
     return {
-        place: f"{asked_for(effect_of(command))} {level_sentence(level_for(command), level)}"
-        for place, command in later.items()
+        index: f"{asked_for(effect_of(command))} {level_sentence(level_for(command), level)}"
+        for index, command in gated_commands.items()
         if level_for(command) > level
     }
 
 
 def level_sentence(needed: int, level: int) -> str:
-    """The end of a sentence about something that has to wait."""
+    """Return the end of an error message, which explains that a feature requires a higher feature level."""
     return (
-        f"needs feature level {needed} and the cluster is at {level}; once every node runs a release that supports it, "
-        f"raise it with `ringrift-node feature-level {level + 1}`"
+        f"requires feature level {needed}, but the cluster is at level {level}; when every node runs a release that "
+        f"supports it, raise the level with `ringrift-node feature-level {level + 1}`"
     )

@@ -1,11 +1,13 @@
-"""Sends a request on to the node that it is for, wherever that node is connected.
+"""Forwards a request to its target node, either directly or through a reverse tunnel.
 
-    any node -- POST /relay/forward --> the target, if it votes, or the voter with its channel --> the target
+    any node -- POST /relay/forward --> the target (if it is a voter) or the voter with its tunnel --> the target
 
-`forward_request` tries this node itself, then a channel to this node, then the other voters.
+`forward_request` first checks whether this node is the target, then whether the target has a tunnel to this node, and
+then tries the other voters.
 
-A caller's token is sent to voters alone; the target learns from the voter who asks. What the target refuses is
-repeated in this node's own words, because a client sends its token to where a refusal says that the leader is.
+The caller's token is sent only to voters; the voter passes the caller's identity on to the target. This node rebuilds
+the target's error responses instead of passing them through, because a client sends its token to the leader address in
+an error response.
 """
 
 from __future__ import annotations
@@ -53,23 +55,23 @@ log = logging.getLogger("ringrift.relay")
 FRAMES_MEDIA_TYPE = "application/vnd.ringrift.frames"
 FORWARD_PATH = "/relay/forward"
 CONNECT_S = 2.0
-#: the voter itself waits for the head of an answer and says when there is none
+#: Timeout for a voter's response. The voter has its own timeout for the target's response headers and reports it.
 HEAD_S = 15.0
-#: a node whose channel moves to another voter is asked again for so long, after such pauses
+#: Total retry time and pause between retries, which cover a tunnel that moves to another voter.
 RETRY_S, PAUSE_S = 4.0, 0.3
-#: the longest `wait` of a read at another node; well below HEAD_S
+#: Maximum `wait` of a forwarded read. It must be well below `HEAD_S`.
 MAX_WAIT_S = 5.0
-#: how much of a refusal is read, for how long, and how much of its text is repeated
+#: Limits for the target's error response: bytes to read, seconds to wait, and characters of detail to pass on.
 REFUSAL_BYTES, REFUSAL_S, DETAIL_CHARS = 64 * 1024, 5.0, 1000
-#: codes with which a voter says that it has not sent the request on, so that another one may be asked
+#: Error codes that mean that a voter did not forward the request, so another voter can be tried.
 NOT_FORWARDED = frozenset(code for code, kind in TABLE.items() if kind.ask_another)
-#: their 503 has a body for monitors
+#: Paths whose 503 responses have a body that monitoring tools read.
 PROBES = frozenset({"/health", "/ready"})
 
 
 @dataclass(frozen=True, slots=True)
 class ForwardedRequest:
-    """What a node is asked. `path` is decoded, `query` as in a URL, `body` a JSON object or nothing."""
+    """A request to another node. `path` is decoded, `query` is URL-encoded, and `body` is a JSON object or empty."""
 
     method: Literal["GET", "POST"]
     path: str
@@ -84,9 +86,9 @@ class ForwardBody(Struct, frozen=True, forbid_unknown_fields=True):
     path: Annotated[str, Meta(max_length=1024)]
     method: Literal["GET", "POST"] = "GET"
     query: Annotated[str, Meta(max_length=MAX_QUERY_CHARS)] = ""
-    #: for a POST
+    #: Used only for POST requests.
     body: dict[str, Any] | None = None
-    #: asked by a node that passes it on itself: the answer comes in frames, and no further node is asked
+    #: Set by a forwarding node. The response is sent in frames, and the request is not passed to another voter.
     framed: bool = False
 
     @property
@@ -98,9 +100,9 @@ class ForwardBody(Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class ForwardedAnswer:
-    """The answer of another node. `pieces` raises BrokenOff; empty ones mean that the node is still at work.
+    """The response of another node. The owner must call `leave`, whether or not it reads the whole body.
 
-    Whoever has it calls `leave`, at its end or before it.
+    `pieces` yields the body in chunks, and raises BrokenOff if it is interrupted. Empty chunks are keep-alives.
     """
 
     head: AnswerHead
@@ -109,70 +111,70 @@ class ForwardedAnswer:
 
 
 class NotForwarded(Problem):
-    """The request did not reach its node, or it was a read: it may be sent again."""
+    """Forwarding failed and is safe to retry, because the request did not reach its target or was a read."""
 
 
 async def forward_request(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer:
-    """Ask a node, wherever it is. Raises Problem."""
+    """Send a request to `node` by any available route and return the response. Raises Problem on failure."""
     check_allowed(call, request)
     services = call.services
     state = services.replica.live_state()
-    known = not is_other_node(call, node) or node in voter_addresses(call)
-    if state is not None and node not in state.peers and not known:
-        raise Problem(Code.NOT_FOUND, f"no node {node!r} is known; GET /peers lists them")
-    until_s = services.monotonic_s() + RETRY_S
+    is_self_or_voter = not is_other_node(call, node) or node in voter_addresses(call)
+    if state is not None and node not in state.peers and not is_self_or_voter:
+        raise Problem(Code.NOT_FOUND, f"no node {node!r} is known; GET /peers lists the nodes")
+    deadline_s = services.monotonic_s() + RETRY_S
     while True:
         try:
-            answer = await ask_directly(call, node, request) or await _ask_voters(call, node, request)
+            response = await ask_directly(call, node, request) or await _ask_voters(call, node, request)
         except NotForwarded as problem:
-            if services.monotonic_s() > until_s:
+            if services.monotonic_s() > deadline_s:
                 raise Problem(problem.code, problem.detail) from None
         else:
-            return answer if answer.head.status < 300 else await _refusal(node, request, answer)
+            return response if response.head.status < 300 else await _refusal(node, request, response)
         await asyncio.sleep(PAUSE_S)
 
 
 def check_allowed(call: Call, request: ForwardedRequest) -> AllowedRequest:
-    """Raises Problem if the request is not among those that are forwarded, or the caller may not make it."""
-    found = allowed_request(request.method, request.path)
-    if found is None:
+    """Check that the request can be forwarded and that the caller may make it. Raises Problem otherwise."""
+    rule = allowed_request(request.method, request.path)
+    if rule is None:
         raise Problem(
             "forbidden",
-            f"{request.method} {request.path} is not passed on to other nodes; see POST {FORWARD_PATH} for what is",
+            f"{request.method} {request.path} cannot be forwarded; see POST {FORWARD_PATH} for the requests that can",
         )
-    if found.scope not in GRANTS[call.caller.scope]:
-        raise Problem("forbidden", f"token {call.caller.name!r} is not good for this; it needs {found.scope}")
+    if rule.scope not in GRANTS[call.caller.scope]:
+        raise Problem("forbidden", f"token {call.caller.name!r} lacks the required scope {rule.scope}")
     if len(request.body) > MAX_BODY_BYTES or len(request.query) > MAX_QUERY_CHARS:
-        raise Problem("too_large", f"a request to another node has at most {MAX_BODY_BYTES} bytes of body")
+        raise Problem("too_large", f"the request is too large to forward; the body limit is {MAX_BODY_BYTES} bytes")
     if _waits_long(request.query):
-        raise Problem(Code.INVALID, f"the query: a request to another node has a `wait` of at most {MAX_WAIT_S:g} s")
-    return found
+        raise Problem(Code.INVALID, f"invalid query: `wait` must be at most {MAX_WAIT_S:g} s in a forwarded request")
+    return rule
 
 
 def _waits_long(query: str) -> bool:
     try:
         return any(not float(value) <= MAX_WAIT_S for name, value in parse_qsl(query) if name == "wait")
     except ValueError:
-        return False  # no number: the node says so itself
+        return False  # The target node reports a non-numeric value.
 
 
 async def ask_directly(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer | None:
-    """The answer of this node itself, or of one whose channel is here; None if it is neither. Raises Problem."""
+    """Send the request if `node` is this node or has a tunnel to it, and return None otherwise. Raises Problem."""
     services = call.services
     tunnel, own_app = services.links.tunnel_server, services.links.own_app
-    is_own = node == services.replica.status().node_id
-    if (own_app is None or not is_own) and (tunnel is None or node not in tunnel.channels):
+    is_local = node == services.replica.status().node_id
+    if (own_app is None or not is_local) and (tunnel is None or node not in tunnel.channels):
         return None
     if check_allowed(call, request).scope is Scope.ADMIN:
-        # Recorded here, because a target that does not vote knows the caller only from this voter.
+        # Record the action here, because a non-voting target learns the caller's identity only from this voter.
         await record_act(call, f"relay {request.method} {request.path}", node)
     caller = RelayedCaller(call.caller.name, call.caller.scope, call.caller.peer)
-    sent = TunnelRequest("0", request.method, request.path, request.query, request.body, caller)
-    if own_app is not None and is_own:
-        return await _ask_own_app(own_app, sent)
+    tunnel_request = TunnelRequest("0", request.method, request.path, request.query, request.body, caller)
+    if own_app is not None and is_local:
+        return await _ask_own_app(own_app, tunnel_request)
     assert tunnel is not None
     try:
-        answer = await tunnel.ask(node, sent)
+        answer = await tunnel.ask(node, tunnel_request)
     except NoChannel:
         return None
     except TunnelBusy as error:
@@ -187,35 +189,36 @@ async def ask_directly(call: Call, node: str, request: ForwardedRequest) -> Forw
 
 
 async def _ask_own_app(app: AsgiApp, sent: TunnelRequest) -> ForwardedAnswer:
-    asked = AsgiRequest(app, sent)
-    await asked.__aenter__()
+    asgi_request = AsgiRequest(app, sent)
+    await asgi_request.__aenter__()
     try:
-        return ForwardedAnswer(await asked.head(), _unbroken(asked.pieces()), asked.close)
+        return ForwardedAnswer(await asgi_request.head(), _unbroken(asgi_request.pieces()), asgi_request.close)
     except BaseException:
-        await asked.close()
+        await asgi_request.close()
         raise
 
 
 async def _ask_voters(call: Call, node: str, request: ForwardedRequest) -> ForwardedAnswer:
-    """The answer through another voter. Raises Problem, NotForwarded when none of them reaches the node."""
+    """Forward the request through another voter. Raises Problem, or NotForwarded if no voter can reach the node."""
     services, voters = call.services, voter_addresses(call)
     status = services.replica.status()
     if services.links.http is None:
-        raise Problem("unreachable", "this node asks no others")
+        raise Problem("unreachable", "this node does not forward requests to other nodes")
     last_used = services.links.channel_voters.get(node)
-    others = [voter for voter in voters if voter != status.node_id]
-    others.sort(key=lambda voter: (voter != last_used, voter not in status.voters_heard, voter))
+    other_voters = [voter for voter in voters if voter != status.node_id]
+    other_voters.sort(key=lambda voter: (voter != last_used, voter not in status.voters_heard, voter))
     problem = NotForwarded(
-        "unreachable", f"{node!r} holds no channel to a voter that answers; is it up? see GET /relay/status"
+        "unreachable",
+        f"node {node!r} has no tunnel to a reachable voter; check that it is running, and see GET /relay/status",
     )
-    for voter in [node] if node in voters else others:
+    for voter in [node] if node in voters else other_voters:
         try:
-            answer = await _ask_voter(call, services.links.http, voters[voter], node, request)
+            response = await _ask_voter(call, services.links.http, voters[voter], node, request)
         except NotForwarded as error:
             problem = error if error.code != "no_channel" else problem
             continue
         services.links.channel_voters[node] = voter
-        return answer
+        return response
     services.links.channel_voters.pop(node, None)
     raise problem
 
@@ -223,95 +226,97 @@ async def _ask_voters(call: Call, node: str, request: ForwardedRequest) -> Forwa
 async def _ask_voter(
     call: Call, http: httpx.AsyncClient, url: str, node: str, request: ForwardedRequest
 ) -> ForwardedAnswer:
-    """The answer through one voter. Raises Problem, NotForwarded."""
+    """Forward the request through the voter at `url`. Raises Problem or NotForwarded on failure."""
     body = msgspec.json.decode(request.body) if request.body else None
-    order = ForwardBody(node, request.path, request.method, request.query, body, framed=True)
+    forward_body = ForwardBody(node, request.path, request.method, request.query, body, framed=True)
     headers = {"content-type": "application/json", "accept-encoding": "identity"}
-    if given := call.header(b"authorization"):
-        headers["authorization"] = given
-    sent = http.build_request(
+    if authorization := call.header(b"authorization"):
+        headers["authorization"] = authorization
+    http_request = http.build_request(
         "POST",
         url + FORWARD_PATH,
-        content=msgspec.json.encode(order),
+        content=msgspec.json.encode(forward_body),
         headers=headers,
         timeout=httpx.Timeout(HEAD_S, connect=CONNECT_S),
     )
     try:
-        response = await http.send(sent, stream=True)
+        response = await http.send(http_request, stream=True)
     except NOT_SENT as error:
         log.info("event=voter_not_asked url=%s to=%s reason=%s", url, node, error)
         raise NotForwarded("no_channel", f"the voter at {url} cannot be reached") from None
     except httpx.HTTPError as error:
         if request.method == "GET":
-            raise NotForwarded("no_channel", f"the voter at {url} does not answer") from None
-        raise _unanswered(request, f"the voter that passes it on to {node} did not answer: {error!r}") from None
+            raise NotForwarded("no_channel", f"the voter at {url} did not respond") from None
+        raise _unanswered(request, f"the voter that forwards requests to {node} did not respond: {error!r}") from None
     try:
         if response.status_code != httpx.codes.OK:
-            said = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
+            problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
             await response.aclose()
-            if said.code in NOT_FORWARDED:
-                raise NotForwarded(said.code, said.detail)
-            raise Problem(said.code if said.code in TABLE else "unreachable", said.detail)
-        pieces = _unframed(response)
-        return ForwardedAnswer(decode_head(await anext(pieces, b"")), _unbroken(pieces), response.aclose)
+            if problem.code in NOT_FORWARDED:
+                raise NotForwarded(problem.code, problem.detail)
+            raise Problem(problem.code if problem.code in TABLE else "unreachable", problem.detail)
+        chunks = _unframed(response)
+        return ForwardedAnswer(decode_head(await anext(chunks, b"")), _unbroken(chunks), response.aclose)
     except (httpx.HTTPError, BrokenFrame) as error:
         await response.aclose()
-        raise _unanswered(request, f"the answer of {node} broke off: {str(error) or type(error).__name__}") from None
+        raise _unanswered(
+            request, f"the response from {node} was interrupted: {str(error) or type(error).__name__}"
+        ) from None
     except asyncio.CancelledError:
         await response.aclose()
         raise
 
 
 async def _unframed(response: httpx.Response) -> AsyncGenerator[bytes, None]:
-    """The payloads of a framed answer. Raises HTTPError, BrokenFrame."""
+    """Yield the payloads of a framed response. Raises HTTPError or BrokenFrame."""
     frames = ChannelDecoder()
     async for data in response.aiter_raw():
         for payload in frames.feed(data):
             yield payload
     if frames.unfinished:
-        raise BrokenFrame("the answer ends within a frame")
+        raise BrokenFrame("the response ended in the middle of a frame")
 
 
 async def _unbroken(pieces: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
-    """The same pieces, with any failure as BrokenOff."""
+    """Yield the chunks of `pieces`, converting transport errors to BrokenOff."""
     try:
         async with aclosing(pieces):
-            async for piece in pieces:
-                yield piece
+            async for chunk in pieces:
+                yield chunk
     except (AnswerBroken, NoAnswer, BrokenFrame, httpx.HTTPError) as error:
         raise BrokenOff(str(error) or type(error).__name__) from error
 
 
-def _unanswered(request: ForwardedRequest, sentence: str) -> Problem:
-    return Problem("unreachable" if request.method == "GET" else "outcome_unknown", sentence)
+def _unanswered(request: ForwardedRequest, message: str) -> Problem:
+    return Problem("unreachable" if request.method == "GET" else "outcome_unknown", message)
 
 
 async def _refusal(node: str, request: ForwardedRequest, answer: ForwardedAnswer) -> ForwardedAnswer:
-    """The 503 of a probe, without the address of the leader. Raises Problem for all other refusals."""
+    """Raise the target's error response as a Problem. A probe's 503 is returned instead, without the leader address."""
     try:
         body = await _beginning(answer)
     finally:
         await answer.leave()
-    status, kind = answer.head.status, answer.head.media_type
-    if request.path in PROBES and status == 503 and kind.startswith("application/json"):
+    status, media_type = answer.head.status, answer.head.media_type
+    if request.path in PROBES and status == 503 and media_type.startswith("application/json"):
         try:
             document = msgspec.json.decode(body, type=dict[str, Any])
         except UNDECODABLE:
-            raise Problem("unreachable", f"the answer of {node!r} cannot be read") from None
+            raise Problem("unreachable", f"cannot decode the response from {node!r}") from None
         document.pop("leader", None)
         return _complete(answer.head, msgspec.json.encode(document))
     problem = read_problem(body)
-    detail = problem.detail[:DETAIL_CHARS] or f"{node!r} answered {status}"
+    detail = problem.detail[:DETAIL_CHARS] or f"node {node!r} responded with status {status}"
     raise Problem(problem.code, detail) if problem.code in TABLE else _unanswered(request, detail)
 
 
 async def _beginning(answer: ForwardedAnswer) -> bytes:
-    """The first bytes of a body: a refusal has no more."""
+    """Read the start of a response body, which is enough to hold any error response."""
     body = b""
     try:
-        async with asyncio.timeout(REFUSAL_S), aclosing(answer.pieces) as pieces:
-            async for piece in pieces:
-                body += piece
+        async with asyncio.timeout(REFUSAL_S), aclosing(answer.pieces) as chunks:
+            async for chunk in chunks:
+                body += chunk
                 if len(body) > REFUSAL_BYTES:
                     break
     except (TimeoutError, BrokenOff) as error:
@@ -329,11 +334,11 @@ def _complete(head: AnswerHead, body: bytes) -> ForwardedAnswer:
     return ForwardedAnswer(head, pieces(), leave)
 
 
-# Answers on their way to the client
+# Responses to the client
 
 
 class ForwardedResponse(StreamingResponse):
-    """The answer of another node as this one's. `leave` is awaited however it ends."""
+    """Streams another node's response to the client. `leave` is always awaited at the end, even after an error."""
 
     def __init__(
         self,
@@ -357,7 +362,7 @@ def as_response(answer: ForwardedAnswer) -> ForwardedResponse:
 
 
 def as_framed_response(answer: ForwardedAnswer) -> ForwardedResponse:
-    """The same for a node that passes it on itself: it learns when the answer broke off or fell silent."""
+    """Return the response in frames, so that the forwarding node can detect a truncated or stalled response."""
 
     async def frames() -> AsyncGenerator[bytes, None]:
         yield encode_message(answer.head)
@@ -369,42 +374,42 @@ def as_framed_response(answer: ForwardedAnswer) -> ForwardedResponse:
 
 
 def with_deadline(answer: ForwardedAnswer, seconds: float) -> ForwardedAnswer:
-    """The same, broken off when it has not ended by then: signs of life alone keep nothing open."""
+    """Return a response that raises BrokenOff if it is not complete within `seconds`, regardless of keep-alives."""
     clock = asyncio.get_running_loop().time
-    until_s = clock() + seconds
+    deadline_s = clock() + seconds
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         async with aclosing(answer.pieces) as parts:
             while True:
                 try:
-                    async with asyncio.timeout_at(until_s):
-                        piece = await anext(parts, None)
+                    async with asyncio.timeout_at(deadline_s):
+                        chunk = await anext(parts, None)
                 except TimeoutError:
-                    piece = b""
-                if piece is None:
+                    chunk = b""
+                if chunk is None:
                     return
-                if clock() >= until_s:
-                    raise BrokenOff(f"it did not end within {seconds:g} s")
-                yield piece
+                if clock() >= deadline_s:
+                    raise BrokenOff(f"the response did not complete within {seconds:g} s")
+                yield chunk
 
     return replace(answer, pieces=pieces())
 
 
-# What routes need to decide whether they forward
+# Helpers for routes that may forward their request
 
 
 def is_other_node(call: Call, node: str | None) -> bool:
-    """Whether a request that names a node is for another one than this."""
+    """Return whether `node` is set and identifies a node other than this one."""
     return bool(node) and node != call.services.replica.status().node_id
 
 
 async def post_to_node(call: Call, node: str | None, path: str, body: Struct) -> ForwardedResponse:
-    """The answer of another node to a POST. Raises Problem."""
+    """Forward a POST request to another node and return its response. Raises Problem on failure."""
     return as_response(
         await forward_request(call, node or "", ForwardedRequest("POST", path, body=msgspec.json.encode(body)))
     )
 
 
 def voter_addresses(call: Call) -> dict[str, str]:
-    """The HTTP addresses of the voters, this one's too."""
+    """Return the HTTP addresses of all voters, including this node if it is one."""
     return urls_in_log(call.services.replica.live_state()) or dict(call.services.voters)

@@ -1,11 +1,11 @@
-"""What /openapi.json says of a route, from its types and from what it does.
+"""Derives each route's entry in /openapi.json from the route's types and behavior.
 
-A route names only what does not follow from these:
+A route declares only what cannot be derived:
 
-    responses=produces({"text/plain": "Lines of the log."})     an answer that is not JSON
-    responses=refuses(Code.PAUSED)                              a problem that others do not have
+    responses=produces({"text/plain": "Lines of the log."})     a response that is not JSON
+    responses=refuses(Code.PAUSED)                              an error that is specific to this route
 
-`complete` adds the rest to FastAPI's own document.
+`complete` adds everything else to the document that FastAPI generates.
 """
 
 from __future__ import annotations
@@ -31,23 +31,26 @@ _REF = "#/components/schemas/{name}"
 _PROBLEM = {problems.MEDIA_TYPE: {"schema": {"$ref": _REF.format(name=ProblemDocument.__name__)}}}
 _HEADERS = {
     "Ringrift-Index": {
-        "description": "The applied index that the answer was computed at.",
+        "description": "The applied Raft log index at which the response was computed.",
         "schema": {"type": "integer"},
     },
-    "Ringrift-Leader": {"description": "Who leads, where it is known.", "schema": {"type": "string"}},
+    "Ringrift-Leader": {"description": "The ID of the current leader, if known.", "schema": {"type": "string"}},
 }
 
 
 def refuses(*codes: str) -> Responses:
-    """For `responses=`: codes of problems."""
-    found: Responses = {}
+    """Return a `responses=` value that declares the error codes of a route."""
+    responses: Responses = {}
     for code in codes:
-        found.setdefault(problems.TABLE[code].status, {"codes": []})["codes"].append(code)
-    return found
+        responses.setdefault(problems.TABLE[code].status, {"codes": []})["codes"].append(code)
+    return responses
 
 
 def produces(media: dict[str, str], *codes: str, statuses: Sequence[int] = (200,)) -> Responses:
-    """For `responses=`: media types of an answer that is no Struct, with a sentence each, and codes of problems."""
+    """Return a `responses=` value for a non-Struct response. `media` maps media types to descriptions.
+
+    `codes` are the error codes of the route.
+    """
     content = {
         name: {"schema": {"type": "object" if name == JSON else "string", "description": text}}
         for name, text in media.items()
@@ -56,16 +59,16 @@ def produces(media: dict[str, str], *codes: str, statuses: Sequence[int] = (200,
 
 
 def consumes(media: str) -> dict[str, Any]:
-    """For `openapi_extra=`: a body of bytes that the route reads itself."""
+    """Return an `openapi_extra=` value that declares a binary request body, which the route reads itself."""
     content = {media: {"schema": {"type": "string", "format": "binary"}}}
     return {"requestBody": {"required": True, "content": content}}
 
 
 def complete(document: dict[str, Any], routes: Iterable[ApiRoute]) -> dict[str, Any]:
-    """FastAPI's document with what it does not know: Structs, and what may go wrong."""
-    shown = [route for route in routes if route.include_in_schema]
-    schemas, components = _schemas(shown)
-    for route in shown:
+    """Add the Struct schemas and the error responses to the OpenAPI document that FastAPI generated."""
+    documented_routes = [route for route in routes if route.include_in_schema]
+    schemas, components = _schemas(documented_routes)
+    for route in documented_routes:
         for method in route.methods:
             operation = document["paths"][route.path_format][method.lower()]
             operation |= {
@@ -78,30 +81,30 @@ def complete(document: dict[str, Any], routes: Iterable[ApiRoute]) -> dict[str, 
                 operation["requestBody"] = {"required": True, "content": {JSON: content}}
             if route.scope is not None:
                 operation |= {"security": [{}, {"token": []}], "x-scope": route.scope}
-                operation["description"] += f"\n\nWhere tokens are asked for: scope `{route.scope}`."
-    for kind in {route.query for route in shown if route.query is not None}:
-        # Its fields are shown as parameters; nothing refers to it as a whole.
+                operation["description"] += f"\n\nRequires the `{route.scope}` scope if authentication is enabled."
+    for kind in {route.query for route in documented_routes if route.query is not None}:
+        # The query Struct's fields are listed as parameters, so nothing refers to its schema.
         del components[_component(schemas[kind])]
     document["components"]["schemas"] = components
     return document
 
 
 def body_example(route: ApiRoute) -> Any:
-    """As plain data."""
+    """Return the example request body of a route as plain data."""
     return as_json(examples.EXAMPLES[route.bodies[0]])
 
 
 def answers(route: ApiRoute) -> dict[int, dict[str, Any]]:
-    """What a route answers when nothing goes wrong: media types by status."""
-    said: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
+    """Return the media types of a route's successful responses, by status."""
+    declared: dict[int, dict[str, Any]] = {int(k): v for k, v in route.responses.items() if "codes" not in v}
     if not route.answers:
-        return {status: found["content"] for status, found in said.items()}
+        return {status: response["content"] for status, response in declared.items()}
     example = as_json(examples.answer(route.answers[0], route.bodies))
-    return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *said)}
+    return {status: {JSON: {"example": example}} for status in (route.status_code or 200, *declared)}
 
 
 def _codes(route: ApiRoute) -> Iterator[str]:
-    """What may go wrong, by what the route does."""
+    """Yield the error codes that a route can return, based on its method, scope and parameters."""
     yield from ("request_timeout", "uri_too_long", "headers_too_large", "stale", "halted", "unexpected")
     if route.scope is not None:
         yield from ("unauthorized", "token_over", "forbidden", "not_ready")
@@ -126,19 +129,19 @@ def _codes(route: ApiRoute) -> Iterator[str]:
 
 
 def _responses(route: ApiRoute, schemas: dict[Any, Any]) -> dict[str, Any]:
-    found: dict[int, dict[str, Any]] = {}
+    responses: dict[int, dict[str, Any]] = {}
     for status, content in answers(route).items():
         if route.answers:
             content = {JSON: {"schema": _any_of(route.answers, schemas), **content[JSON]}}
-        found[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
+        responses[status] = {"description": route.summary, "headers": _HEADERS, "content": {**content}}
     by_status: dict[int, dict[str, None]] = {}
     for code in _codes(route):
         by_status.setdefault(problems.TABLE[code].status, {})[str(code)] = None
     for status, codes in by_status.items():
         text = "; ".join(f"`{code}`: {problems.TABLE[code].title}" for code in codes)
-        # A probe answers 503 with its own body as well.
-        found.setdefault(status, {"description": text, "content": {}})["content"] |= _PROBLEM
-    return {str(status): response for status, response in sorted(found.items())}
+        # A probe also has a 503 response with its own body, so the status may already be listed.
+        responses.setdefault(status, {"description": text, "content": {}})["content"] |= _PROBLEM
+    return {str(status): response for status, response in sorted(responses.items())}
 
 
 def _operation_id(route: ApiRoute) -> str:
@@ -147,16 +150,16 @@ def _operation_id(route: ApiRoute) -> str:
 
 
 def _schemas(routes: Iterable[ApiRoute]) -> tuple[dict[Any, Any], dict[str, Any]]:
-    """Schema by type, and the named components they refer to."""
+    """Return the schema of each type, and the named components that the schemas refer to."""
     kinds: dict[Any, None] = {ProblemDocument: None}
     for route in routes:
         kinds |= dict.fromkeys((*route.bodies, *route.answers, *((route.query,) if route.query is not None else ())))
-    made, components = msgspec.json.schema_components(list(kinds), ref_template=_REF)
+    schemas, components = msgspec.json.schema_components(list(kinds), ref_template=_REF)
     for schema in components.values():
-        # A body that is one command is known by its path; its tag may be left out.
+        # If the body is a single command, the path identifies the command, so its `kind` tag is optional.
         if "kind" in schema.get("required", ()) and "enum" in schema["properties"]["kind"]:
             schema["required"] = [name for name in schema["required"] if name != "kind"]
-    return dict(zip(kinds, made, strict=True)), components
+    return dict(zip(kinds, schemas, strict=True)), components
 
 
 def _any_of(kinds: Sequence[Any], schemas: dict[Any, Any]) -> Any:

@@ -1,4 +1,4 @@
-"""Reads of the replicated state: the view that a request asks for, and pages of rows."""
+"""Reads the cluster state at the consistency that a request specifies, and paginates tables."""
 
 from __future__ import annotations
 
@@ -22,26 +22,29 @@ T = TypeVar("T")
 K = TypeVar("K")
 R = TypeVar("R", bound=Struct)
 
-#: rows that one read looks at beyond its cursor, so that it stays short on the thread that applies
+#: Maximum number of rows that one page examines, so that a read does not block the state machine's thread for long.
 SCAN_ROWS = 5_000
-#: how long one of several queries takes of the thread that applies
+#: Maximum time that one query of `read_each` spends on the state machine's thread.
 SLICE_S = 0.01
 
 
 async def read_state(call: Call, query: Callable[[State], T], view: View = View()) -> T:
-    """Run a short pure query on the view that the request asked for.
+    """Run a short, pure query on the cluster state at the consistency that `view` specifies.
 
-    It may run on the thread that applies entries. A Problem that it raises is raised here.
+    The query may run on the thread that applies Raft log entries. A Problem that it raises propagates to the caller.
     """
     services = call.services
-    waits = view.wait > 0 and view.index > services.replica.status().applied
-    if waits and services.load.waits >= services.limits.waits:
-        raise Problem("too_many_waits", f"{services.load.waits} reads wait here; ask another node or come back")
-    services.load.waits += waits
+    will_block = view.wait > 0 and view.index > services.replica.status().applied
+    if will_block and services.load.waits >= services.limits.waits:
+        raise Problem(
+            "too_many_waits",
+            f"too many blocking reads on this node ({services.load.waits}); retry later or use another node",
+        )
+    services.load.waits += will_block
     try:
         read = await services.replica.read(query, consistency=view.consistency, at_least=view.index, wait_s=view.wait)
     finally:
-        services.load.waits -= waits
+        services.load.waits -= will_block
     call.index = read.index
     return read.value
 
@@ -49,74 +52,76 @@ async def read_state(call: Call, query: Callable[[State], T], view: View = View(
 async def read_each(
     call: Call, things: Callable[[State], Sequence[K]], query: Callable[[State, K], T], view: View = View()
 ) -> list[T]:
-    """Read something of each of many things, in several queries when it takes long.
+    """Run `query` for each key that `things` returns, splitting the work into several reads if it is slow.
 
-    What is said of one thing is of one moment. All of it is of the view that was asked for, or later.
+    The result for each key comes from a single state. Every result is at least as recent as `view` requires.
     """
     monotonic_s = call.services.monotonic_s
-    found: list[T] = []
+    results: list[T] = []
 
     def begin(state: State) -> Sequence[K]:
         left = things(state)
-        go_on(state, left)
+        query_remaining(state, left)
         return left
 
-    def go_on(state: State, left: Sequence[K]) -> None:
-        until = monotonic_s() + SLICE_S
-        for thing in islice(left, len(found), None):
-            found.append(query(state, thing))
-            if monotonic_s() >= until:
+    def query_remaining(state: State, left: Sequence[K]) -> None:
+        deadline_s = monotonic_s() + SLICE_S
+        for key in islice(left, len(results), None):
+            results.append(query(state, key))
+            if monotonic_s() >= deadline_s:
                 return
 
-    every = await read_state(call, begin, view)
+    keys = await read_state(call, begin, view)
     index = call.index
-    while len(found) < len(every):
-        await read_state(call, partial(go_on, left=every))
+    while len(results) < len(keys):
+        await read_state(call, partial(query_remaining, left=keys))
     call.index = index
-    return found
+    return results
 
 
 def split_commas(text: str) -> tuple[str, ...]:
-    """A comma-separated query parameter."""
+    """Split a comma-separated query parameter into its non-empty values."""
     return tuple(part for part in (p.strip() for p in text.split(",")) if part)
 
 
 def unknown_config(key: str, known: Iterable[str]) -> Problem:
-    """The problem of a game config that does not exist, with those that do."""
-    said = known_names(key, known) or "; `ringrift-node settings seed fleet` makes some"
-    return Problem(Code.NOT_FOUND, f"no game config {key!r} exists{said}")
+    """Return the error for an unknown game config, which lists the existing configs."""
+    hint = known_names(key, known) or "; run `ringrift-node settings seed fleet` to create game configs"
+    return Problem(Code.NOT_FOUND, f"unknown game config {key!r}{hint}")
 
 
 def asked_configs(state: State, config: str) -> list[str]:
-    """The game configs that a question is about: one, or all. Raises Problem for one of which nothing is known."""
-    known = sorted({*state.configs(), *state.totals, *state.index.standings})
-    if config and config not in {*known, *(group for _, group, _ in state.index.groups())}:
-        raise unknown_config(config, known)
-    return [config] if config else known
+    """Return `[config]`, or all game configs if `config` is empty. Raises Problem if the config is unknown."""
+    known_configs = sorted({*state.configs(), *state.totals, *state.index.standings})
+    if config and config not in {*known_configs, *(group for _, group, _ in state.index.groups())}:
+        raise unknown_config(config, known_configs)
+    return [config] if config else known_configs
 
 
 def check_status(status: str, known: type[StrEnum]) -> None:
-    """Raises Problem when a filter asks for a status that no row has."""
+    """Raise Problem if a filter's `status` is not a member of the enum `known`."""
     if status and status not in set(known):
-        raise Problem(Code.INVALID, f"no status is called {status!r}; they are {', '.join(known)}")
+        raise Problem(Code.INVALID, f"unknown status {status!r}; expected one of {', '.join(known)}")
 
 
 def page_of(rows: dict[str, R], cursor: Cursor, keep: Callable[[R], bool]) -> tuple[list[R], str]:
-    """A page of the rows that `keep` takes, newest first, and the cursor of the next page (empty at the end).
+    """Return a page of the rows that satisfy `keep`, newest first, and the next cursor (empty after the last page).
 
-    A page may be short, or empty, while there is more: it ends after `SCAN_ROWS` rows whatever it found.
+    A page may be short or empty even if more rows follow, because the scan stops after `SCAN_ROWS` rows.
     """
     if cursor.after and cursor.after not in rows:
-        raise Problem(Code.EXPIRED, f"the row {cursor.after!r} of the cursor is no longer kept; start again")
+        raise Problem(
+            Code.EXPIRED, f"the cursor {cursor.after!r} refers to a purged record; restart from the first page"
+        )
     newest_first = reversed(rows)
     if cursor.after:
-        # Runs through the keys without coming back to the interpreter for each.
+        # Advance the iterator past the cursor in C, which is faster than a Python loop.
         operator.indexOf(newest_first, cursor.after)
-    found: list[R] = []
-    for looked, key in enumerate(newest_first, 1):
+    page: list[R] = []
+    for examined, key in enumerate(newest_first, 1):
         row = rows[key]
         if keep(row):
-            found.append(row)
-        if len(found) >= cursor.limit or looked >= SCAN_ROWS:
-            return found, key
-    return found, ""
+            page.append(row)
+        if len(page) >= cursor.limit or examined >= SCAN_ROWS:
+            return page, key
+    return page, ""

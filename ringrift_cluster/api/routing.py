@@ -1,13 +1,14 @@
-"""The one kind of route: a typed function, declared with FastAPI's decorators.
+"""The route class that all API routes use. A route is a typed function, declared with FastAPI's decorators.
 
     router = APIRouter(tags=["work"], route_class=ApiRoute)
 
     @router.post("/work/cancel", dependencies=[SUBMIT])
     async def cancel(call: CurrentCall, body: Body[Cancel]) -> Outcome: ...
 
-FastAPI keeps the routes and describes them in /openapi.json. Requests are read and answered here, with msgspec: every
-node of a large cluster sends its heartbeat to a few voters, and FastAPI's own way takes several times as long.
-FastAPI's dependency injection therefore does not run, and a route that declares its own dependency fails at import.
+FastAPI only registers the routes and describes them in /openapi.json. This module decodes requests and encodes
+responses with msgspec, because a few voters receive the heartbeats of every node, and FastAPI's request handling is
+several times slower. FastAPI's dependency injection therefore does not run, and a route that declares a custom
+dependency fails at import.
 """
 
 from __future__ import annotations
@@ -45,17 +46,17 @@ from statemachine.replica import Consistency
 from statemachine.types import Scope
 
 MSGPACK = b"application/msgpack"
-#: how often the token of a stream that goes on is looked at again
+#: Interval at which the token of an open stream is checked again.
 LOOK_S = 1.0
 
 _encode = msgspec.json.Encoder().encode
 
 
 class _Any(PathConvertor):
-    """`{name:any}`: the rest of a path, line breaks too, so that the route can say what is wrong with the name.
+    """The `{name:any}` path converter. It matches the rest of the path, even newlines, so the route can validate it.
 
-    No name begins with a tilde: /work/~pending is the item, /work/pending the page. A second slash does the same, but
-    proxies make one of both.
+    A leading tilde, which no valid name has, escapes a name: /work/~pending is the item called `pending`, while
+    /work/pending is the list of pending items. A second slash has the same effect, but proxies merge double slashes.
     """
 
     regex = "(?s:.*)"
@@ -69,81 +70,81 @@ register_url_convertor("any", _Any())
 
 @dataclass(frozen=True, slots=True)
 class DecodedBy:
-    """`Body[Annotated[A | list[A], DecodedBy(decode)]]`: JSON whose type depends on its shape."""
+    """Sets a custom decoder for JSON whose type depends on its shape: `Body[Annotated[A | list[A], DecodedBy(f)]]`."""
 
     decode: Callable[[bytes], object]
 
 
 def members(hint: Any) -> tuple[Any, ...]:
-    """The Structs, and lists of them, of an annotation."""
+    """Return the Struct types and list types in an annotation, excluding Response classes."""
     kind = get_args(hint)[0] if get_origin(hint) is Annotated else hint
     kinds = get_args(kind) if get_origin(kind) in (Union, UnionType) else (kind,)
-    return tuple(one for one in kinds if not (isinstance(one, type) and issubclass(one, Response)))
+    return tuple(member for member in kinds if not (isinstance(member, type) and issubclass(member, Response)))
 
 
 def read_query(raw: bytes, kind: type[Struct]) -> Struct:
-    """Raises Problem, which names the parameter."""
+    """Decode a query string into a Struct. Raises Problem, naming the parameter, if the query is invalid."""
     try:
-        given = parse_qsl(raw.decode("latin-1"), keep_blank_values=True, max_num_fields=64)
-        pairs = dict(given)
-        if len(pairs) < len(given):
-            raise ValueError("a parameter is given twice")
+        parameters = parse_qsl(raw.decode("latin-1"), keep_blank_values=True, max_num_fields=64)
+        pairs = dict(parameters)
+        if len(pairs) < len(parameters):
+            raise ValueError("a parameter is specified more than once")
         return decoding.decode_values(pairs, kind)
-    except ValueError as error:  # Undecodable is one
-        raise Problem(Code.INVALID, f"the query: {error}") from None
+    except ValueError as error:  # Includes Undecodable.
+        raise Problem(Code.INVALID, f"invalid query: {error}") from None
 
 
 class _BodyReader:
-    """Reads the body of one route. An error names the field, and shows the example where something is missing."""
+    """Decodes the request bodies of one route. Errors name the field, and include an example if it is missing."""
 
     def __init__(self, hint: Any) -> None:
-        marks = {type(mark): mark for mark in hint.__metadata__}
-        own: DecodedBy | None = marks.get(DecodedBy)
+        annotations = {type(annotation): annotation for annotation in hint.__metadata__}
+        custom_decoder: DecodedBy | None = annotations.get(DecodedBy)
         self.kinds = members(hint)
         self._kind: Any = reduce(or_, self.kinds)
-        self._old: OldReport | None = marks.get(OldReport)
-        self._decode_json = own.decode if own else msgspec.json.Decoder(self._kind).decode
-        self._decode_msgpack = None if own else msgspec.msgpack.Decoder(self._kind).decode
+        self._old: OldReport | None = annotations.get(OldReport)
+        self._decode_json = custom_decoder.decode if custom_decoder else msgspec.json.Decoder(self._kind).decode
+        self._decode_msgpack = None if custom_decoder else msgspec.msgpack.Decoder(self._kind).decode
 
     async def read(self, call: Call) -> object:
-        """Raises Problem."""
+        """Read and decode the request body. Raises Problem if it is invalid."""
         raw = await call.body()
         media = call.headers.get(b"content-type")
         if not raw and media != MSGPACK:
-            # Nothing is an object that leaves everything out, so `curl -X POST` needs no body.
+            # Treat an empty body as an empty object, so that `curl -X POST` works without a body.
             raw = b"{}"
         try:
             if media == MSGPACK and self._decode_msgpack is not None:
                 return decoding.decode_msgpack(self._decode_msgpack, raw, self._kind)
             return decoding.decode_json(self._decode_json, raw, self._kind)
         except decoding.Undecodable as error:
-            given = decoding.decode_plain(raw) if self._old is not None else None
-            if self._old is None or not names_item(given):
+            payload = decoding.decode_plain(raw) if self._old is not None else None
+            if self._old is None or not names_item(payload):
                 raise self._unreadable(error) from None
-            meant = await _translated(call, self._old, given)
+            translated = await _translated(call, self._old, payload)
         try:
-            return decoding.decode_json(self._decode_json, _encode(meant), self._kind)
+            return decoding.decode_json(self._decode_json, _encode(translated), self._kind)
         except decoding.Undecodable as error:
             raise self._unreadable(error) from None
 
     def _unreadable(self, error: decoding.Undecodable) -> Problem:
-        missing = "missing required field" in str(error)
-        shown = f"; for example {_encode(EXAMPLES[self.kinds[0]]).decode()}" if missing else ""
-        return Problem(Code.INVALID, f"the body: {error}{shown}")
+        is_field_missing = "missing required field" in str(error)
+        example = f"; for example {_encode(EXAMPLES[self.kinds[0]]).decode()}" if is_field_missing else ""
+        return Problem(Code.INVALID, f"invalid request body: {error}{example}")
 
 
 async def _translated(call: Call, old: OldReport, given: dict[str, Any]) -> dict[str, Any]:
-    """The report of an older worker as it is today. Raises Refused."""
+    """Convert a report in the legacy worker format to the current format. Raises Refused."""
     node = str(given.get("node_id") or call.caller.peer)
-    # The claim may have gone through another node.
+    # Use a linearizable read, because the worker may have claimed the item through another node.
     view = View(consistency=Consistency.LINEARIZABLE)
     return old.body(await read_state(call, lambda state: old.job(state, given["work_id"], node), view), given)
 
 
 class ApiRoute(APIRoute):
-    """Looks at the caller's token, reads query and body, calls the function and writes what it returns.
+    """A route that checks the token, decodes the query and body, calls the endpoint and encodes its result.
 
-    The first line of the function's docstring is the summary of the route.
+    The first line of the endpoint's docstring becomes the route's OpenAPI summary.
     """
 
     methods: set[str]
@@ -153,14 +154,15 @@ class ApiRoute(APIRoute):
         if not options.get("summary"):
             first, _, text = text.partition("\n")
             options["summary"] = first.removesuffix(".")
-        # The answer is no model of pydantic's.
+        # Responses are msgspec Structs, not pydantic models.
         options |= {"description": text.strip() or options["summary"], "response_model": None}
         super().__init__(path, endpoint, **options)
         hints = get_type_hints(endpoint, include_extras=True)
         unknown = hints.keys() - {"call", "state", "query", "body", "return", *self.param_convertors}
         if unknown:
             raise TypeError(
-                f"{path}: a route takes call or state, query, body and the names in its path, not {unknown}"
+                f"{path}: unsupported parameters {unknown}; "
+                "a route accepts call or state, query, body and path parameters"
             )
         if unsupported := unsupported_dependencies(self.dependant):
             raise TypeError(
@@ -170,22 +172,22 @@ class ApiRoute(APIRoute):
         scopes = {Scope(s) for d in self.dependencies if isinstance(d, Security) for s in d.scopes or ()}
         if len(scopes) > 1:
             raise TypeError(f"{path}: a route can require one scope, but declares {', '.join(sorted(scopes))}")
-        #: the scope that the caller's token needs; None if the route needs no token
+        #: The scope that the caller's token must grant, or None if the route requires no token.
         self.scope = next(iter(scopes), None)
         self.reads = "state" in hints
-        self.streams = any(one is STREAM for one in self.dependencies)
+        self.streams = any(dependency is STREAM for dependency in self.dependencies)
         self.query: type[Struct] | None = members(hints["query"])[0] if "query" in hints else None
-        #: types of the JSON that is answered
+        #: The types of the JSON response.
         self.answers = members(hints["return"])
         self._body = _BodyReader(hints["body"]) if "body" in hints else None
 
     def under(self, path: str) -> ApiRoute:
-        """The same route under another path."""
+        """Return an alias of this route at another path."""
         return ApiRoute(
             path,
             self.endpoint,
             methods=self.methods,
-            summary=f"Another name for `{self.path}`",
+            summary=f"Alias of `{self.path}`",
             tags=self.tags,
             dependencies=self.dependencies,
             responses=self.responses,
@@ -195,14 +197,16 @@ class ApiRoute(APIRoute):
 
     @property
     def bodies(self) -> tuple[Any, ...]:
-        """The types that the body may have."""
+        """The accepted types of the request body."""
         return self._body.kinds if self._body is not None else ()
 
     async def answer(self, call: Call, send: Send) -> None:
-        """Raises Problem, and whatever the function raises."""
-        scope, bound = call.scope, call.services.limits.header_bytes
-        if sum(map(len, chain(*scope["headers"]))) > bound:
-            raise Problem("headers_too_large", f"the headers are over {bound} bytes together")
+        """Handle one request and send the response. Raises Problem, or any exception that the endpoint raises."""
+        scope, max_header_bytes = call.scope, call.services.limits.header_bytes
+        if sum(map(len, chain(*scope["headers"]))) > max_header_bytes:
+            raise Problem(
+                "headers_too_large", f"the total size of the request headers exceeds {max_header_bytes} bytes"
+            )
         if self.scope is not None:
             call.authorize(self.scope)
         arguments: dict[str, Any] = {**scope["path_params"]}
@@ -213,15 +217,15 @@ class ApiRoute(APIRoute):
         with open_stream(call.services) if self.streams else nullcontext():
             if self.reads:
                 view = arguments.get("query", View())
-                answer = await read_state(call, lambda state: self.endpoint(state, **arguments), view)
+                result = await read_state(call, lambda state: self.endpoint(state, **arguments), view)
             else:
-                answer = await self.endpoint(call, **arguments)
-            if isinstance(answer, StreamingResponse):
-                answer.body_iterator = while_admitted(call, cast(AsyncGenerator[Any, None], answer.body_iterator))
-            if isinstance(answer, Response):
-                await answer(scope, call.receive, send)
+                result = await self.endpoint(call, **arguments)
+            if isinstance(result, StreamingResponse):
+                result.body_iterator = while_admitted(call, cast(AsyncGenerator[Any, None], result.body_iterator))
+            if isinstance(result, Response):
+                await result(scope, call.receive, send)
                 return
-        body = _encode(answer)
+        body = _encode(result)
         headers = [(b"content-length", b"%d" % len(body)), (b"content-type", b"application/json")]
         status = call.status or self.status_code or 200
         await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -229,13 +233,13 @@ class ApiRoute(APIRoute):
 
 
 async def while_admitted(call: Call, parts: AsyncGenerator[Any, None]) -> AsyncIterator[Any]:
-    """The parts of a stream, until the token that it was opened with is good no longer."""
-    looked_s = call.services.monotonic_s()
+    """Yield the chunks of a stream for as long as the caller's token remains valid."""
+    checked_s = call.services.monotonic_s()
     async with aclosing(parts):
         async for part in parts:
             now_s = call.services.monotonic_s()
-            if now_s - looked_s >= LOOK_S:
-                looked_s = now_s
+            if now_s - checked_s >= LOOK_S:
+                checked_s = now_s
                 if not call.admitted():
-                    return  # the answer's head is out, so it can only end
+                    return  # The response headers have already been sent, so the stream can only be ended.
             yield part

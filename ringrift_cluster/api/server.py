@@ -1,4 +1,4 @@
-"""The HTTP server of a node: uvicorn with our listener and connection limits; the node decides when it ends."""
+"""The HTTP server of a node: uvicorn with a custom listener and connection limits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ BACKLOG = 2048
 
 
 class NodeHttpServer(uvicorn.Server):
-    """uvicorn with our listener, and without signal handlers, since the node decides when to leave."""
+    """A uvicorn server with a custom listener. It installs no signal handlers, because the node controls shutdown."""
 
     def __init__(self, config: uvicorn.Config, connections: Connections, *, clear_too: bool = False) -> None:
         super().__init__(config)
@@ -37,17 +37,17 @@ class NodeHttpServer(uvicorn.Server):
         yield
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
-        kind, connections = self.config.http_protocol_class, self._connections
+        protocol_class, connections = self.config.http_protocol_class, self._connections
 
         def connection() -> HasTransport:
-            return kind(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg, return-value]
+            return protocol_class(config=self.config, server_state=self.server_state, app_state={})  # type: ignore[call-arg, return-value]
 
-        for one in sockets or ():
-            one.setblocking(False)
-            one.listen(BACKLOG)
+        for listening_socket in sockets or ():
+            listening_socket.setblocking(False)
+            listening_socket.listen(BACKLOG)
         self.servers = [
             HttpListener(  # type: ignore[misc]
-                one,
+                listening_socket,
                 self.config.ssl,
                 connection,
                 connections.refusals,
@@ -55,24 +55,27 @@ class NodeHttpServer(uvicorn.Server):
                 make_room=connections.make_room,
                 clear_too=self._clear_too,
             )
-            for one in sockets or ()
+            for listening_socket in sockets or ()
         ]
         self.started = True
 
 
 def _guard(services: Services) -> Callable[[bytes, Headers], str]:
-    """`why_refused` with the names of this node. Monitors show no more than a status, so the log has the reason too."""
+    """Return a check that rejects cross-site requests, using `why_refused` with this node's host names.
+
+    The reason is also logged, because monitoring tools usually show only the status code.
+    """
     quiet_until_s = 0.0
 
     def guard(method: bytes, headers: Headers) -> str:
         nonlocal quiet_until_s
-        known = services.names
-        reason = why_refused(method, headers, known)
+        local_names = services.names
+        reason = why_refused(method, headers, local_names)
         if reason:
-            # The others know a voter by the address under which it was added, whatever its flags say since.
+            # Other nodes use the address with which a voter was added, even if its flags have changed since.
             urls = urls_in_log(services.replica.live_state()).values()
-            added = names_of(urlsplit(url).hostname or "" for url in urls)
-            reason = why_refused(method, headers, Names(known.hosts | added.hosts, known.pages))
+            voter_names = names_of(urlsplit(url).hostname or "" for url in urls)
+            reason = why_refused(method, headers, Names(local_names.hosts | voter_names.hosts, local_names.pages))
         if reason and (now_s := services.monotonic_s()) >= quiet_until_s:
             quiet_until_s = now_s + LOG_EVERY_S
             log.warning("event=request_refused reason=other_site detail=%s", reason)
@@ -84,11 +87,14 @@ def _guard(services: Services) -> Callable[[bytes, Headers], str]:
 def http_server(
     services: Services, connections: Connections, tls: ssl.SSLContext | None, *, clear_too: bool = False
 ) -> NodeHttpServer:
-    """A server that is loaded and not started; `should_exit` ends it. `clear_too`: TLS is offered, not asked for."""
+    """Return a configured server that is not started yet. Set its `should_exit` to stop it.
+
+    If `clear_too` is true, the server accepts plain HTTP in addition to TLS.
+    """
     server = NodeHttpServer(
         uvicorn.Config(
             create_app(services),
-            # With tokens nothing is open to a page: it has none, and cannot make the browser send one.
+            # With tokens, no cross-site check is needed: a web page has no token and cannot make the browser send one.
             http=connections.protocol(_guard(services)) if services.authorizer is None else connections.protocol(),
             ws="none",
             loop="asyncio",

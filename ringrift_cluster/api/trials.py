@@ -1,4 +1,4 @@
-"""Runs a template once in a thread, and streams what it does."""
+"""Runs a job template once in a thread, and streams its progress."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from ringrift_cluster.protocol.problems import BrokenOff
 from ringrift_cluster.protocol.trials import Advanced, Ended, NotTried, Seen, Started, Try
 from statemachine.settings.templates import Template
 
-#: what is shown of each stream of the program
+#: Maximum number of lines and bytes that are returned from the end of the process's stdout and stderr.
 LINES, TAIL_BYTES = 100, 32 * 1024
 LOOK_S = 0.5
-#: a silent program is told of this often: clients and proxies give up on a connection that says nothing
+#: Keep-alive interval while the process reports nothing. Clients and proxies close idle connections.
 BEAT_S = 10.0
 
 
 class TemplateTrial:
-    """One run of a template, in a thread that does not keep a node from leaving: the shim ends the program then."""
+    """One trial run of a template. Its daemon thread does not block node shutdown; the shim then stops the process."""
 
     def __init__(
         self, node_id: str, folder: Path, template: Template, body: Try, program_env_file: Path | None = None
@@ -47,35 +47,35 @@ class TemplateTrial:
         return self._thread.is_alive()
 
     async def stop(self) -> None:
-        """Have the program stopped as the cluster would stop it."""
+        """Stop the process in the same way that the cluster stops a job."""
         self._stopped.set()
 
     async def lines(self, closing: Callable[[], bool], beat_s: float = BEAT_S) -> AsyncGenerator[bytes, None]:
-        """A line for each thing that happens; an empty one says that a silent program still runs."""
-        quiet_s = 0.0
+        """Yield one JSON line per trial event, and empty lines as keep-alives while the process runs."""
+        idle_s = 0.0
         while not closing():
             running = self.is_running()
             try:
                 async with asyncio.timeout(LOOK_S):
-                    one = await self._seen.get()
+                    event = await self._seen.get()
             except TimeoutError:
                 if not running:
-                    raise BrokenOff("the trial ended without a word; its node's log says why") from None
-                quiet_s += LOOK_S
-                if quiet_s >= beat_s:
-                    quiet_s = 0.0
-                yield b"" if quiet_s else b"\n"
+                    raise BrokenOff("the trial run ended without a result; see the node log for the cause") from None
+                idle_s += LOOK_S
+                if idle_s >= beat_s:
+                    idle_s = 0.0
+                yield b"" if idle_s else b"\n"
                 continue
-            quiet_s = 0.0
-            yield msgspec.json.encode(one) + b"\n"
-            if isinstance(one, Ended | NotTried):
+            idle_s = 0.0
+            yield msgspec.json.encode(event) + b"\n"
+            if isinstance(event, Ended | NotTried):
                 return
-        raise BrokenOff("this node is leaving")
+        raise BrokenOff("this node is shutting down")
 
-    def _tell(self, one: Seen) -> None:
-        # The loop is closed once the node has left, and nobody reads any more.
+    def _tell(self, event: Seen) -> None:
+        # After the node has shut down, the event loop is closed and no client is reading.
         with contextlib.suppress(RuntimeError):
-            self._loop.call_soon_threadsafe(self._seen.put_nowait, one)
+            self._loop.call_soon_threadsafe(self._seen.put_nowait, event)
 
     def _run(self) -> None:
         body = self._body
@@ -101,5 +101,7 @@ class TemplateTrial:
         except (TrialError, OSError) as error:
             self._tell(NotTried(str(error)))
             return
-        said = {stream: tail_file(trial.folder.path, stream, LINES, TAIL_BYTES) for stream in ("stdout", "stderr")}
-        self._tell(Ended(report, **said))
+        output_tails = {
+            stream: tail_file(trial.folder.path, stream, LINES, TAIL_BYTES) for stream in ("stdout", "stderr")
+        }
+        self._tell(Ended(report, **output_tails))

@@ -1,4 +1,7 @@
-"""Answers of a node that has no replica yet: no voter has let it join, or its disk cannot be used. They say why."""
+"""Serves HTTP for a node that has no replica yet, because it has not joined the cluster or its disk is unusable.
+
+The responses state why the node is waiting.
+"""
 
 from __future__ import annotations
 
@@ -23,23 +26,23 @@ REQUEST_S = 5.0
 async def answer_while_waiting(
     listener: socket.socket, tls: ssl.SSLContext | None, node_id: str, reason: Callable[[], str]
 ) -> AsyncIterator[None]:
-    """Answer on a copy of the listening socket meanwhile. `reason` is a sentence on why the node still waits."""
-    began_s = time.monotonic()
+    """Serve requests on a duplicate of the listening socket during the context. `reason` returns why the node waits."""
+    started_s = time.monotonic()
 
     def answer(path: bytes) -> bytes:
-        sentence = reason()
+        message = reason()
         if path == b"/health":
-            # It works as it should, so nobody needs to start it again.
-            up_s = round(time.monotonic() - began_s, 3)
-            healthy = Health("ok", True, node_id, "follower", None, up_s, {}, [], time.time())
+            # The process is working correctly, so a liveness probe must not restart it.
+            uptime_s = round(time.monotonic() - started_s, 3)
+            healthy = Health("ok", True, node_id, "follower", None, uptime_s, {}, [], time.time())
             return plain_response(http.HTTPStatus.OK, "application/json", msgspec.json.encode(healthy))
         if path == b"/ready":
-            body = msgspec.json.encode(Readiness(False, sentence))
+            body = msgspec.json.encode(Readiness(False, message))
             return plain_response(http.HTTPStatus.SERVICE_UNAVAILABLE, "application/json", body)
-        return refusal_response(Problem("not_ready", sentence))
+        return refusal_response(Problem("not_ready", message))
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Cancelled when the node ends or begins anew, of which Python 3.11 would log an error.
+        # This task is cancelled when the node stops or restarts, which Python 3.11 would log as an error.
         with contextlib.suppress(OSError, TimeoutError, EOFError, asyncio.LimitOverrunError, asyncio.CancelledError):
             async with asyncio.timeout(REQUEST_S):
                 target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1:2]

@@ -1,4 +1,4 @@
-"""Writes: commands are checked, proposed to the leader, and their results answered."""
+"""Validates commands, proposes them to the leader and returns their results."""
 
 from __future__ import annotations
 
@@ -20,23 +20,23 @@ from statemachine.commands.cluster import RecordAct
 from statemachine.errors import Code, Rejected, Result
 from statemachine.replica import OutcomeUnknown, ReplicaError
 
-#: how long a request id is remembered, on the cluster clock
+#: How long a request ID is retained for deduplication, measured on the cluster clock.
 REQUEST_LIFE_MS = 10 * 60_000
-#: one proposal stays below the size at which an entry is closed
+#: Maximum size of one proposal. It is below the size at which a Raft log entry is considered full.
 _BATCH_BYTES = 384 * 1024
-#: and below the commands that one entry holds
+#: Maximum number of commands in one proposal. It is below the limit for one Raft log entry.
 _BATCH_COMMANDS = 500
 REQUEST_ID = b"request-id"
-#: an act that is no command waits this long for its event
+#: Timeout for recording the audit event of an action that is not a command.
 NOTE_S = 2.0
 
 log = logging.getLogger("ringrift.api")
 
 
 def _authorize_and_encode(call: Call, command: Command) -> CheckedCommand:
-    """Encode a command, an operator's with the name of the token on it.
+    """Authorize and encode a command. An operator command is signed with the name of the caller's token.
 
-    Raises Problem when the token is not good for it, or naming the field that is not valid.
+    Raises Problem if the token does not permit the command, or if a field is invalid.
     """
     authorizer = call.services.authorizer
     if authorizer is not None:
@@ -44,27 +44,30 @@ def _authorize_and_encode(call: Call, command: Command) -> CheckedCommand:
     try:
         data = CheckedCommand(encode_command(command))
     except (msgspec.MsgspecError, UnicodeEncodeError, OverflowError) as error:
-        raise Problem(Code.INVALID, f"the {command.__struct_config__.tag} command: {error}") from None
+        raise Problem(Code.INVALID, f"invalid {command.__struct_config__.tag} command: {error}") from None
     if len(data) > MAX_COMMAND_BYTES:
-        raise Problem("too_large", f"the command is {len(data)} bytes; at most {MAX_COMMAND_BYTES} are taken")
+        raise Problem("too_large", f"the command is {len(data)} bytes; the limit is {MAX_COMMAND_BYTES} bytes")
     return data
 
 
 async def propose(call: Call, commands: Sequence[Command]) -> list[Result]:
-    """Commit commands in order, in as few entries as they fit into; one result each.
+    """Commit commands in order, in as few Raft log entries as possible, and return one result per command.
 
-    Those that the cluster's feature level does not allow yet are refused here: an older leader could not read them.
-    Raises Problem when the token is not good for one of them; ReplicaError, and once an entry was committed
-    OutcomeUnknown, since the call took effect in part.
+    Commands that require a higher feature level are rejected here, because an older leader could not decode them.
+
+    Raises Problem if the token does not permit one of the commands, and ReplicaError if the proposal fails. If an
+    earlier entry was already committed, the error is OutcomeUnknown, because the call partly took effect.
     """
     encoded = [_authorize_and_encode(call, command) for command in commands]
-    refused = await too_early(call, (one.command for one in encoded))
-    allowed = [one for place, one in enumerate(encoded) if place not in refused] if refused else encoded
+    level_errors = await too_early(call, (checked.command for checked in encoded))
+    allowed = (
+        [checked for index, checked in enumerate(encoded) if index not in level_errors] if level_errors else encoded
+    )
     results: list[Result] = []
     for batch in batches(allowed, len, _BATCH_COMMANDS, _BATCH_BYTES):
         results += await _commit(call, batch, len(results))
-    for place, text in refused.items():
-        results.insert(place, Rejected(Code.INVALID, text))
+    for index, text in level_errors.items():
+        results.insert(index, Rejected(Code.INVALID, text))
     return results
 
 
@@ -74,19 +77,21 @@ async def _commit(call: Call, batch: Sequence[bytes], done: int) -> tuple[Result
     except ReplicaError as error:
         if not done:
             raise
-        # "Certainly not committed" is true of this entry alone.
-        raise OutcomeUnknown(f"the first {done} commands of this call are committed; then: {error}") from error
+        # The error means that this entry was not committed, but earlier entries of the call were.
+        raise OutcomeUnknown(
+            f"the request partly took effect (commands committed: {done}), then failed: {error}"
+        ) from error
     call.index = proposed.index
     return proposed.results
 
 
 def id_of(call: Call, given: str | None, kind: str) -> str:
-    """The id of something new: the given one, else that of the request, so that a repeat starts nothing."""
+    """Return the ID for a new resource: `given`, the request ID (which makes retries idempotent), or a new ID."""
     return given or call.header(REQUEST_ID) or f"{kind}-{call.services.new_id()}"
 
 
 async def commit(call: Call, command: Command) -> Outcome:
-    """Commit one command that is idempotent by its own id; a refusal leaves as its problem."""
+    """Commit one command that is idempotent by its own ID. Raises Problem if it is rejected."""
     (result,) = await propose(call, [command])
     if isinstance(result, Rejected):
         raise rejection_problem(result)
@@ -94,14 +99,14 @@ async def commit(call: Call, command: Command) -> Outcome:
 
 
 async def commit_signed(call: Call, command: Effect) -> Outcome:
-    """Commit one command, and with a token leave an event with its name."""
+    """Commit one command. If the caller has a token, an event records the token's name."""
     return await commit(call, Signed(call.caller.name, command) if call.caller.name else command)
 
 
 async def commit_once(call: Call, command: Effect, request_id: str) -> Outcome:
-    """Commit one command, at most once under the request id when the request has one.
+    """Commit one command, deduplicated by the request ID if the request has one.
 
-    A repeat is answered with the first one's result until ten minutes of the cluster clock are over.
+    For 10 minutes on the cluster clock, a retry returns the result of the first request.
     """
     request = request_id or call.header(REQUEST_ID)
     if not request:
@@ -111,23 +116,23 @@ async def commit_once(call: Call, command: Effect, request_id: str) -> Outcome:
 
 
 async def commit_all(call: Call, commands: Sequence[Effect]) -> Outcomes:
-    """Commit many commands, each idempotent by its own id; a refusal is that command's result."""
-    most = call.services.limits.items
-    if not 0 < len(commands) <= most:
-        raise Problem(Code.INVALID, f"{len(commands)} commands were sent; a call takes 1 to {most}")
+    """Commit several commands, each idempotent by its own ID. A rejection is returned as that command's result."""
+    max_commands = call.services.limits.items
+    if not 0 < len(commands) <= max_commands:
+        raise Problem(Code.INVALID, f"expected 1 to {max_commands} commands per request, got {len(commands)}")
     results = await propose(call, commands)
-    settled = [Settled(None, r.code, r.detail) if isinstance(r, Rejected) else Settled(r.value) for r in results]
-    return Outcomes(settled, sum(1 for s in settled if s.code), call.index or 0)
+    outcomes = [Settled(None, r.code, r.detail) if isinstance(r, Rejected) else Settled(r.value) for r in results]
+    return Outcomes(outcomes, sum(1 for s in outcomes if s.code), call.index or 0)
 
 
 async def record_act(call: Call, act: str, target: str = "", *, unnamed: str = "") -> None:
-    """Leave the event of an act that is no command. A cluster without a leader does not keep an operator from it.
+    """Record an audit event for an action that is not a command. The action is allowed even if there is no leader.
 
-    Without a token there is one only if it is `unnamed` who acted.
+    If the caller has no token, the event is attributed to `unnamed`, or skipped if `unnamed` is empty.
     """
     by = call.caller.name or unnamed
     if not by or RELAYED_CALLER in call.scope:
-        # The voter that vouches for the caller has left it: this node could not speak for an operator.
+        # For a relayed request, the forwarding voter has recorded the event. This node may not act for an operator.
         return
     try:
         await call.services.replica.propose(

@@ -1,4 +1,4 @@
-"""Branches that somebody asks for: their changes read by what the parent has, and the control runs that they need."""
+"""Validates requests for experiment branches against the parent config, and adds the control runs that they need."""
 
 from __future__ import annotations
 
@@ -33,59 +33,67 @@ CONTROL = "control"
 
 
 def specs_of(state: State, body: BranchStart) -> tuple[BranchSpec, ...]:
-    """The runs of a new way of learning, and its control runs. Raises Problem."""
+    """Return the specs of an experiment's runs and of its control runs. Raises Problem if the request is invalid."""
     config = _config_of(state, body.parent)
     if not body.changes and not body.version:
-        raise Problem(Code.INVALID, "a branch differs from its parent: name a field with its value, or a version")
+        raise Problem(Code.INVALID, "a branch must differ from its parent; specify a field and its value, or a version")
     if 0 < body.gpu_hours < LEAST_GPU_HOURS:
-        text = f"gpu_hours: {body.gpu_hours:g} is less than {LEAST_GPU_HOURS}; 0 is until somebody ends it"
+        text = f"gpu_hours must be at least {LEAST_GPU_HOURS}, or 0 for no limit; got {body.gpu_hours:g}"
         raise Problem(Code.INVALID, text)
     changes = _changes(state, config, body)
     text, is_new = state.settings[f"config/{body.parent}"].value, f"{body.parent}.{body.name}" not in state.branches
     if is_new and not body.version and settings_of(body.parent, text, changes) == settings_of(body.parent, text, {}):
-        raise Problem(Code.INVALID, f"{body.parent} has all of these values already, so a branch would be no other way")
-    anew = makes_other_models(changes)
+        raise Problem(Code.INVALID, f"a branch must differ from its parent, but {body.parent} already has these values")
+    from_scratch = makes_other_models(changes)
     names = [*_names(body.name, body.runs)]
-    controls = _names(f"{body.name}-{CONTROL}", body.runs) if anew or body.runs > 1 else []
+    controls = _names(f"{body.name}-{CONTROL}", body.runs) if from_scratch or body.runs > 1 else []
     _check_length(body, (*names, *controls))
-    if not anew and not queries.champion(state, body.parent):
-        text = f"{body.parent} has no champion to go on from yet; `ringrift-node models` shows when there is one"
+    if not from_scratch and not queries.champion(state, body.parent):
+        text = f"{body.parent} has no champion to branch from yet; wait until `ringrift-node models` shows one"
         raise Problem(Code.CONFLICT, text)
     version = _version(state, config, body.version) if body.version else ""
     machine_ms = round(body.gpu_hours * HOUR_MS)
-    # One that learns while its parent does not is compared with control runs that do as well.
-    same = {path: text for path, text in changes.items() if path == "enabled"}
+    # If the branch is enabled while its parent is disabled, the control runs must be enabled too.
+    control_changes = {path: text for path, text in changes.items() if path == "enabled"}
 
     def run(name: str) -> BranchSpec:
-        return BranchSpec(f"{body.parent}.{name}", body.parent, body.name, machine_ms=machine_ms, anew=anew)
+        return BranchSpec(f"{body.parent}.{name}", body.parent, body.name, machine_ms=machine_ms, anew=from_scratch)
 
     return (
-        *(replace(run(one), changes=changes, version=version) for one in names),
-        *(replace(run(one), changes=same, control=True) for one in controls),
+        *(replace(run(run_name), changes=changes, version=version) for run_name in names),
+        *(replace(run(run_name), changes=control_changes, control=True) for run_name in controls),
     )
 
 
 def _config_of(state: State, parent: str) -> GameConfig:
     config = state.config(parent)
-    if (row := state.branches.get(parent)) is not None:
-        raise Problem(Code.INVALID, f"{parent} is a branch itself; start one of {row.spec.parent}, with its changes")
+    if (branch := state.branches.get(parent)) is not None:
+        raise Problem(
+            Code.INVALID,
+            f"{parent} is itself a branch; branch from {branch.spec.parent} and include the changes of {parent}",
+        )
     if config is None:
         raise unknown_config(parent, [key for key in state.configs() if key not in state.branches])
     return config
 
 
 def _check_length(body: BranchStart | PopulationStart, names: Iterable[str]) -> None:
-    most = settings_codec.MAX_KEY - len(body.parent) - 1
-    if too_long := max(names, key=len)[most:]:
-        left = len(body.name) - len(too_long)
-        raise Problem(Code.INVALID, f"the name {body.name!r} is too long; {max(left, 0)} characters are left for it")
+    max_length = settings_codec.MAX_KEY - len(body.parent) - 1
+    if excess := max(names, key=len)[max_length:]:
+        name_limit = len(body.name) - len(excess)
+        raise Problem(Code.INVALID, f"the name {body.name!r} is too long; the maximum length is {max(name_limit, 0)}")
 
 
 def population_of(state: State, body: PopulationStart) -> StartPopulation:
-    """A new population, whose members begin all over its ranges. Raises Problem."""
+    """Return the command that starts a population, with the members' initial values spread across the ranges.
+
+    Raises Problem if the request is invalid.
+    """
     config = _config_of(state, body.parent)
     if makes_other_models(body.vary):
-        raise Problem(Code.INVALID, "members go on from each other's champions, so nothing below `initial` can vary")
+        raise Problem(
+            Code.INVALID, "fields under `initial` cannot vary, because members resume from each other's champions"
+        )
     names = [f"{body.name}-{number}" for number in range(1, body.size + 1)]
     _check_length(body, names)
     seed = seed_of(f"{body.parent}.{body.name}")
@@ -93,16 +101,16 @@ def population_of(state: State, body: PopulationStart) -> StartPopulation:
     values: dict[str, tuple[str, ...]] = {}
     for path, text in body.vary.items():
         try:
-            found = varied_setting(path, text)
+            dimension = varied_setting(path, text)
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
-        for end in found.choices or (found.low, found.high):
-            _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: end}))
-        values[path] = first_values(found, body.size, rng)
+        for bound in dimension.choices or (dimension.low, dimension.high):
+            _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes={path: bound}))
+        values[path] = first_values(dimension, body.size, rng)
     members = []
     for number, name in enumerate(names):
-        own = {path: each[number] for path, each in values.items()}
-        changes = _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes=own))
+        member_values = {path: path_values[number] for path, path_values in values.items()}
+        changes = _changes(state, config, BranchStart(parent=body.parent, name=body.name, changes=member_values))
         key = f"{body.parent}.{name}"
         members.append(BranchSpec(key, body.parent, body.name, changes, shares_games=True))
     return StartPopulation(tuple(members), body.vary, round(body.gpu_hours * HOUR_MS), seed)
@@ -113,56 +121,60 @@ def _names(name: str, runs: int) -> list[str]:
 
 
 def _changes(state: State, config: GameConfig, body: BranchStart) -> dict[str, str]:
-    """The changes as the log has them: by path, JSON."""
+    """Validate the requested changes and return them in their stored form: JSON values keyed by field path."""
     name = f"config/{body.parent}"
     value: dict[str, Any] = msgspec.json.decode(settings_codec.encode_all_fields(config))
-    found = {}
-    for path, given in body.changes.items():
-        template = state.template(asked) if (asked := setting_fields.template_asked(path, value)) else None
-        if template is not None and (why := setting_fields.unread(path, asked, template)):
-            raise Problem(Code.INVALID, why)
+    changes = {}
+    for path, requested_value in body.changes.items():
+        template = (
+            state.template(template_name) if (template_name := setting_fields.template_asked(path, value)) else None
+        )
+        if template is not None and (error_message := setting_fields.unread(path, template_name, template)):
+            raise Problem(Code.INVALID, error_message)
         try:
-            new = setting_fields.change_field(name, value, path, given)
+            new_value = setting_fields.change_field(name, value, path, requested_value)
         except ValueError as error:
             raise Problem(Code.INVALID, str(error)) from None
-        found[path] = msgspec.json.encode(new, order="sorted").decode()
+        changes[path] = msgspec.json.encode(new_value, order="sorted").decode()
     try:
         changed = decode_setting(name, msgspec.json.encode(value).decode())
     except ValueError as error:
         raise Problem(Code.INVALID, str(error)) from None
-    assert isinstance(changed, GameConfig)  # the group says so
+    assert isinstance(changed, GameConfig)  # Every `config/` setting decodes to this type.
     if changed.players != config.players:
-        raise Problem(Code.INVALID, f"players: a branch plays the game of {body.parent}, which has {config.players}")
+        raise Problem(Code.INVALID, f"a branch cannot change `players`; its parent {body.parent} has {config.players}")
     if not changed.enabled:
-        advice = f"`ringrift-node settings change {name} enabled=true` has both learn"
-        text = "leave out enabled=false" if config.enabled else f"its parent is not enabled; {advice}"
-        raise Problem(Code.INVALID, f"a branch would learn nothing: {text}")
-    before, after = ({stage.template for stage in one.stages.values()} for one in (config, changed))
+        advice = f"run `ringrift-node settings change {name} enabled=true` to enable both"
+        text = "omit enabled=false" if config.enabled else f"its parent is disabled; {advice}"
+        raise Problem(Code.INVALID, f"the branch would be disabled and never train: {text}")
+    before, after = ({stage.template for stage in game_config.stages.values()} for game_config in (config, changed))
     for unknown in sorted(after - before - state.templates().keys()):
-        text = f"no setting template/{unknown} exists{known_names(unknown, state.templates())}"
+        text = f"the setting template/{unknown} does not exist{known_names(unknown, state.templates())}"
         raise Problem(Code.NOT_FOUND, text)
-    if why := work_defaults.stage_problem(state, changed):
-        raise Problem(Code.INVALID, why)
-    return found
+    if error_message := work_defaults.stage_problem(state, changed):
+        raise Problem(Code.INVALID, error_message)
+    return changes
 
 
 def _version(state: State, config: GameConfig, word: str) -> str:
-    """The digest of a version that the programs of a config can run."""
+    """Resolve `word` to the digest of a code version of one of the projects that the config's stages use."""
     templates = (state.template(stage.template) for stage in config.stages.values())
     projects = {template.project for template in templates if template is not None and template.project}
     if not projects:
         raise Problem(
             Code.INVALID,
-            "no program of this config comes from a project whose code travels; "
-            "`ringrift-node workload adopt CHECKOUT` makes a first version",
+            "cannot select a code version, because no stage of this config uses a registered project; "
+            "register one with `ringrift-node workload adopt CHECKOUT`",
         )
     try:
         project, version = versions.find(state, word, min(projects) if len(projects) == 1 else "")
     except Problem as problem:
         if problem.code != Code.NOT_FOUND:
             raise
-        packs = "`ringrift-node workload update CHECKOUT` packs the code of a checkout as it is then"
-        raise Problem(Code.NOT_FOUND, f"{problem}; {packs}") from None
+        advice = "run `ringrift-node workload update CHECKOUT` to upload the current code as a new version"
+        raise Problem(Code.NOT_FOUND, f"{problem}; {advice}") from None
     if project not in projects:
-        raise Problem(Code.INVALID, f"version {version.title} is one of {project}, of which this config runs nothing")
+        raise Problem(
+            Code.INVALID, f"version {version.title} belongs to project {project}, which this config does not use"
+        )
     return version.digest

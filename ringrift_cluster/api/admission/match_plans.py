@@ -1,4 +1,4 @@
-"""What the routes of tournaments and of tests of two players share: start a plan, find it, add games, cancel it."""
+"""Operations shared by the tournament and A/B test routes: start, find or cancel a match plan, and record games."""
 
 from __future__ import annotations
 
@@ -33,50 +33,56 @@ MAX_PLAYERS = 256
 
 
 class PlanRows(Struct, frozen=True):
-    """What a plan is read from."""
+    """A match plan together with the data needed to display it."""
 
     plan: Plan
     results: Results
-    #: short names of its players
+    #: Short display name of each player.
     names: dict[str, str]
 
 
 async def start_plan(
     call: Call, body: NewPlan, name: str | None, words: Sequence[str], form: Format, games: int, **more: int
 ) -> tuple[StartPlan, Outcome]:
-    """Start a plan of the players that the words mean. `more` are further fields of its command."""
+    """Start a match plan for the players named in `words`. `more` holds additional fields of the StartPlan command."""
     plan = id_of(call, name, "plan")
     if len(words) > MAX_PLAYERS:
-        raise Problem(Code.INVALID, f"2 to {MAX_PLAYERS} players can meet, {len(words)} are named")
+        raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(words)}")
 
     def complete(state: State) -> StartPlan:
         roster = Roster(state, body.key)
         players = roster.find_all(words)
         if not 2 <= len(players) <= MAX_PLAYERS:
-            raise Problem(Code.INVALID, f"2 to {MAX_PLAYERS} players can meet, {len(players)} are named")
-        if twice := [player for player, count in Counter(players).items() if count > 1]:
-            name = roster.short_names(twice)[twice[0]]
-            text = "one model may play in several ways, such as g12@gumbel-mcts:64"
-            raise Problem(Code.INVALID, f"{name!r} is named twice; {text}")
-        who, note = tuple(players), body.description
-        return StartPlan(plan, body.key, form, who, games, priority=body.priority, note=note, **more)
+            raise Problem(Code.INVALID, f"expected 2 to {MAX_PLAYERS} players, got {len(players)}")
+        if duplicates := [player for player, count in Counter(players).items() if count > 1]:
+            name = roster.short_names(duplicates)[duplicates[0]]
+            text = "to enter a model twice, give it different search settings, such as g12@gumbel-mcts:64"
+            raise Problem(Code.INVALID, f"duplicate player {name!r}; {text}")
+        participants, note = tuple(players), body.description
+        return StartPlan(plan, body.key, form, participants, games, priority=body.priority, note=note, **more)
 
     command = await read_state(call, complete)
     return command, await commit(call, command)
 
 
 def find_plan(state: State, name: str, *, tests: bool) -> Plan:
-    """A tournament or a test by its id, or the newest one. Raises Problem with the nearest ids."""
-    ours = (row for row in reversed(state.plans.values()) if is_test(row) is tests)
-    row = state.plans.get(name) if name else next(ours, None)
-    if row is not None and is_test(row) is tests:
-        return row
-    what = "test" if tests else "tournament"
+    """Return the tournament or A/B test with ID `name`, or the newest one if `name` is empty.
+
+    Raises Problem if there is none, and suggests similar IDs.
+    """
+    same_kind = (plan for plan in reversed(state.plans.values()) if is_test(plan) is tests)
+    plan = state.plans.get(name) if name else next(same_kind, None)
+    if plan is not None and is_test(plan) is tests:
+        return plan
+    kind = "A/B test" if tests else "tournament"
     if not name:
-        raise Problem(Code.NOT_FOUND, f"there is no {what} yet")
-    if row is not None:
-        raise Problem(Code.NOT_FOUND, f"{name!r} is a {'tournament' if tests else 'test'} and no {what}")
-    raise Problem(Code.NOT_FOUND, f"no {what} {name!r} is known{nearest(name, (one.spec.plan for one in ours))}")
+        raise Problem(Code.NOT_FOUND, f"no {kind} has been started yet")
+    if plan is not None:
+        actual = "a tournament, not an A/B test" if tests else "an A/B test, not a tournament"
+        raise Problem(Code.NOT_FOUND, f"{name!r} is {actual}")
+    raise Problem(
+        Code.NOT_FOUND, f"unknown {kind} {name!r}{nearest(name, (other_plan.spec.plan for other_plan in same_kind))}"
+    )
 
 
 def is_test(row: Plan) -> bool:
@@ -86,7 +92,7 @@ def is_test(row: Plan) -> bool:
 def page_of_tests(
     rows: dict[str, T], query: PlanFilter, keep: Callable[[T], bool] = lambda row: True
 ) -> tuple[list[T], str]:
-    """Gauntlets or plans of the config and status that are asked for, newest first, and the cursor of the next page."""
+    """Return a page of the gauntlets or plans that match the query, newest first, and the cursor of the next page."""
 
     def wanted(row: T) -> bool:
         return query.config in ("", row.spec.config) and query.status in ("", row.status) and keep(row)
@@ -95,94 +101,111 @@ def page_of_tests(
 
 
 def page_of_plans(state: State, query: PlanFilter, *, tests: bool) -> tuple[list[Plan], str]:
-    """Tournaments or tests, newest first, and the cursor of the next page."""
+    """Return a page of tournaments or A/B tests, newest first, and the cursor of the next page."""
     return page_of_tests(state.plans, query, lambda row: is_test(row) is tests)
 
 
 async def read_plan(call: Call, name: str, view: View = View(), *, tests: bool) -> PlanRows:
-    """A tournament or a test by its id, or the newest one."""
-    (found,) = await read_state(call, lambda state: played(state, [find_plan(state, name, tests=tests)]), view)
-    return found
+    """Read the tournament or A/B test with ID `name`, or the newest one if `name` is empty."""
+    (plan_rows,) = await read_state(call, lambda state: played(state, [find_plan(state, name, tests=tests)]), view)
+    return plan_rows
 
 
 def played(state: State, rows: Iterable[Plan]) -> list[PlanRows]:
-    """Plans with copies of their results, to be read off the thread that applies entries."""
+    """Return the plans with copies of their results, which are safe to read outside the state machine's thread."""
     rosters: dict[str, Roster] = {}
-    found = []
-    for row in rows:
-        key = row.spec.config
+    plan_rows = []
+    for plan in rows:
+        key = plan.spec.config
         if key not in rosters:
             rosters[key] = Roster(state, key)
-        names = rosters[key].short_names(row.spec.players)
-        found.append(PlanRows(row, dict(results_of(state, row.spec.plan)), names))
-    return found
+        names = rosters[key].short_names(plan.spec.players)
+        plan_rows.append(PlanRows(plan, dict(results_of(state, plan.spec.plan)), names))
+    return plan_rows
 
 
 async def record_games(
     call: Call, body: Games, name: str, words: tuple[str, str], *, tests: bool, match: str = ""
 ) -> Outcome:
-    """Count games from outside for the match that two players have to play now. `words` is what the body calls both."""
+    """Record externally played games for the open match of two players. `words` holds their names in the request."""
 
     def ask(state: State) -> tuple[PlanRows, str, str, bool]:
-        (found,) = played(state, [find_plan(state, name, tests=tests)])
-        names = dict(zip(found.plan.spec.players, words, strict=True)) if tests else found.names
+        (plan_rows,) = played(state, [find_plan(state, name, tests=tests)])
+        names = dict(zip(plan_rows.plan.spec.players, words, strict=True)) if tests else plan_rows.names
         a, b = (_player(names, word) for word in words)
-        return found, a, b, body.game_id in state.matches
+        return plan_rows, a, b, body.game_id in state.matches
 
-    found, a, b, repeat = await read_state(call, ask)
+    plan_rows, a, b, is_retry = await read_state(call, ask)
     result = MatchResult(a, b, (_tally(body, words, (a, b)),))
     meeting = match
-    if not repeat and found.plan.status is PlanStatus.RUNNING:
-        # The log refuses what does not fit; only which match it is has to be found here.
-        open_ = await asyncio.to_thread(next_meetings, found.plan, found.results)
-        fits = (one.name for one in open_ if {one.a, one.b} == {a, b} and match in ("", one.name))
-        meeting = next(fits, "")
+    if not is_retry and plan_rows.plan.status is PlanStatus.RUNNING:
+        # The state machine validates the result, so this code only has to identify the match.
+        open_matches = await asyncio.to_thread(next_meetings, plan_rows.plan, plan_rows.results)
+        matching_names = (
+            open_match.name
+            for open_match in open_matches
+            if {open_match.a, open_match.b} == {a, b} and match in ("", open_match.name)
+        )
+        meeting = next(matching_names, "")
         if not meeting:
             wanted = f"open match {match}".rstrip()
-            raise Problem(Code.CONFLICT, f"{name!r} has no {wanted} of these two{_open_now(open_, found.names)}")
+            raise Problem(
+                Code.CONFLICT,
+                f"{name!r} has no {wanted} between these two players{_open_now(open_matches, plan_rows.names)}",
+            )
     return await commit(call, RecordMeeting(body.game_id, name, meeting or "ended", result, body.worker_id))
 
 
 def _player(names: dict[str, str], word: str) -> str:
-    """The player of a plan whom a word means: its whole name, its short one, or the beginning of one alone."""
+    """Resolve `word` to a player of the plan. It may be a full name, a short name or a unique prefix of a full name."""
     if word in names:
         return word
-    found = [player for player, short in names.items() if short == word]
-    found = found or [player for player in names if word and player.startswith(word)]
-    if len(found) != 1:
-        near = similar(word, names.values(), least=0.3) or list(names.values())[:4]
-        raise Problem(Code.NOT_FOUND, f"{word!r} is not one player of it; the nearest are {', '.join(near)}")
-    return found[0]
+    matches = [player for player, short in names.items() if short == word]
+    matches = matches or [player for player in names if word and player.startswith(word)]
+    if len(matches) != 1:
+        suggestions = similar(word, names.values(), least=0.3) or list(names.values())[:4]
+        raise Problem(
+            Code.NOT_FOUND, f"unknown or ambiguous player {word!r}; closest matches: {', '.join(suggestions)}"
+        )
+    return matches[0]
 
 
 def _open_now(meetings: list[Meeting], names: dict[str, str]) -> str:
-    shown = ", ".join(f"{one.name}: {names[one.a or '']} {names[one.b or '']}" for one in meetings[:4])
-    return f"; open are {shown}" if shown else ""
+    summary = ", ".join(
+        f"{meeting.name}: {names[meeting.a or '']} {names[meeting.b or '']}" for meeting in meetings[:4]
+    )
+    return f"; open matches: {summary}" if summary else ""
 
 
 def _tally(body: Games, words: tuple[str, str], players: tuple[str, str]) -> Tally:
     wins, losses, draws = body.wins_a, body.wins_b, body.draws
     if body.winner:
         if wins or losses or draws:
-            raise Problem(Code.INVALID, "`winner` is for one game; with it leave out wins_a, wins_b and draws")
+            raise Problem(
+                Code.INVALID, "`winner` reports a single game and cannot be combined with wins_a, wins_b or draws"
+            )
         sides = [body.winner in pair for pair in zip(words, players, strict=True)]
         if not any(sides) and body.winner != "draw":
-            raise Problem(Code.INVALID, f"the winner is {words[0]}, {words[1]} or draw, not {body.winner!r}")
+            raise Problem(Code.INVALID, f"invalid winner {body.winner!r}; expected {words[0]}, {words[1]} or draw")
         wins, losses, draws = int(sides[0]), int(sides[1]), int(not any(sides))
     return Tally(1, 1, wins, losses, draws)
 
 
 async def cancel_plan(call: Call, name: str, reason: str, *, tests: bool) -> Outcome:
-    """End a plan; what waits for it leaves the queue. With a token the event has its name."""
+    """Cancel a match plan and its queued work items. The event records the name of the caller's token, if any."""
     await read_state(call, lambda state: find_plan(state, name, tests=tests))
     return await commit_signed(call, EndPlan(name, PlanStatus.CANCELLED, reason or "cancelled"))
 
 
 def read_format(text: str) -> Format:
-    """The format of a tournament, also as `Round_Robin` or `single`. Raises Problem."""
-    plain = "".join(sign for sign in text.lower() if sign.isalpha())
-    found = [one for one in Format if one not in TESTS and plain and one.replace("-", "").startswith(plain)]
-    if len(found) != 1:
-        known = ", ".join(one for one in Format if one not in TESTS)
-        raise Problem(Code.INVALID, f"no tournament has the format {text!r}; they are {known}")
-    return found[0]
+    """Parse a tournament format, accepting variants such as `Round_Robin` or `single`. Raises Problem if invalid."""
+    letters = "".join(char for char in text.lower() if char.isalpha())
+    matches = [
+        candidate
+        for candidate in Format
+        if candidate not in TESTS and letters and candidate.replace("-", "").startswith(letters)
+    ]
+    if len(matches) != 1:
+        valid_formats = ", ".join(candidate for candidate in Format if candidate not in TESTS)
+        raise Problem(Code.INVALID, f"unknown tournament format {text!r}; expected one of {valid_formats}")
+    return matches[0]

@@ -1,8 +1,9 @@
-"""Players as people type them, and back: `champion`, `g12`, the first digits of a sha256, `random`.
+"""Converts between full player names and the short names that users type: `champion`, `g12`, a sha256 prefix, `random`.
 
-The name of a branch is its champion, and `slow/g12` one of its models. After an @ stands how a model is played, such as
-`g12@gumbel-mcts:64` or `g12@version:1a2b3c4`; without one it is played as in the config's tests, or, against a version
-of the project's code, by the present one. The log has whole names alone: a sha256 with its engine, or a baseline.
+The name of an experiment branch refers to its champion, and `slow/g12` to generation 12 of the branch `slow`. A suffix
+after `@` selects the engine, as in `g12@gumbel-mcts:64` or `g12@version:1a2b3c4`. Without a suffix, a model uses the
+engine of the config's gating matches, or the current code version if its opponent specifies a code version. The cluster
+state stores only full names: a sha256 with its engine, or a baseline.
 """
 
 from __future__ import annotations
@@ -32,78 +33,89 @@ from statemachine.state import State
 from statemachine.types import HEX, is_name
 from statemachine.work.project_versions import selected_for
 
-#: the fewest digits of a sha256 that name a model
+#: Minimum length of a sha256 prefix that identifies a model.
 MIN_DIGITS = 6
 CHAMPION = "champion"
-MODEL = f"A model is champion, a generation such as g12, or the first {MIN_DIGITS} digits or more of its sha256"
+MODEL = f"Specify a model as champion, a generation such as g12, or at least {MIN_DIGITS} leading digits of its sha256"
 GENERATION = re.compile(r"g([0-9]{1,9})")
 _GENERATIONS = re.compile(r"g([0-9]{1,9})-g([0-9]{1,9})((?:@.*)?)")
-#: newest models among which an unknown name is looked for
+#: Number of recent models that are considered as suggestions for an unknown name.
 MAX_SUGGESTED = 200
 
 
 class Roster:
-    """The players of one game config. Made for one request, since it goes through all models of the config."""
+    """Resolves the player names of one game config. It scans all of the config's models, so create one per request."""
 
     def __init__(self, state: State, key: str) -> None:
         self._state = state
         self._key = key
         self._config = state.config(key)
         self._digests: list[str] = []
-        #: by generation; only first models share one, and the newest of them counts
+        #: Model digest by generation. Only initial models can share a generation, and the newest of them is used.
         self._generations: dict[int, str] = {}
         for _, digest in reversed(state.index.models.get(key, ())):
             self._digests.append(digest)
             self._generations.setdefault(state.models[digest].generation, digest)
 
     def find_all(self, words: Iterable[str]) -> list[str]:
-        """The whole names of players, `g5-g12` being all of these generations whose files are kept. Raises Problem."""
-        found: list[str] = []
+        """Resolve names to full player names. Raises Problem if a name is invalid.
+
+        A range such as `g5-g12` expands to the generations in that range whose model files are still stored.
+        """
+        players: list[str] = []
         for word in words:
             if (span := _GENERATIONS.fullmatch(word.strip())) is None:
-                found.append(self._find(word))
+                players.append(self._find(word))
                 continue
             first, last = int(span[1]), int(span[2])
-            kept = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
-            within = sorted((n for n in kept if min(first, last) <= n <= max(first, last)), reverse=first > last)
-            if not within:
-                raise Problem(Code.NOT_FOUND, f"{self._key} has no model of the generations {word!r}")
-            found += [self._find(f"g{n}{span[3]}") for n in within]
-        return self._by_versions(found) if any(map(version_of, found)) else found
+            stored_generations = (n for n, digest in self._generations.items() if digest in self._state.artifacts)
+            generations = sorted(
+                (n for n in stored_generations if min(first, last) <= n <= max(first, last)), reverse=first > last
+            )
+            if not generations:
+                raise Problem(Code.NOT_FOUND, f"{self._key} has no stored model in the generation range {word!r}")
+            players += [self._find(f"g{n}{span[3]}") for n in generations]
+        return self._by_versions(players) if any(map(version_of, players)) else players
 
     def _by_versions(self, players: list[str]) -> list[str]:
-        """Have the present version of the code play the models that stand without an engine. Raises Problem."""
-        names, usual = self.short_names(players), self.config().gate.harness
-        found = []
+        """Assign the current code version to each model that uses the default engine.
+
+        Raises Problem if a player is a baseline or uses another engine.
+        """
+        names, default_engine = self.short_names(players), self.config().gate.harness
+        versioned_players = []
         for player in players:
             digest, engine = model_of(player), player.partition("@")[2]
-            if not digest or (engine != usual and not version_of(player)):
-                text = "plays models alone, and its opponent has to be played by a version too"
-                raise Problem(Code.INVALID, f"a version of the code {text}; {names[player]!r} is not")
-            found.append(player if version_of(player) else self._by_version(digest, ""))
-        return found
+            if not digest or (engine != default_engine and not version_of(player)):
+                text = "if one player specifies a code version, every player must be a model played by a code version"
+                raise Problem(Code.INVALID, f"invalid player {names[player]!r}: {text}")
+            versioned_players.append(player if version_of(player) else self._by_version(digest, ""))
+        return versioned_players
 
     def _by_version(self, digest: str, word: str) -> str:
-        """The whole name of a model that a version plays, the present one without a word. Raises Problem."""
+        """Return the full name of a model played by code version `word`, or by the current version if `word` is empty.
+
+        Raises Problem if the config has no such version.
+        """
         play = self.config().play
         program = self._state.template(play.template) if play is not None else None
         if program is None or not program.project:
-            text = "has no program `[play]` of a project whose code travels, so no version of it can play"
+            text = "cannot play with a code version, because it has no `[play]` command from a registered project"
             raise Problem(Code.INVALID, f"{self._key} {text}")
         selected = selected_for(self._state, program, self._key)
         version = versions.find(self._state, word, program.project)[1].digest if word else str(selected)
         return version_players.player(digest, version)
 
     def find(self, word: str) -> str:
-        """The whole name of a player whom the gate's program plays. Raises Problem as `find_all`."""
-        found = self._find(word)
-        if version_of(found):
-            text = "versions of the code meet in `abtest start` and in tournaments"
-            raise Problem(Code.INVALID, f"{word!r} is no opponent for a test that promotes; {text}")
-        return found
+        """Return the full name of a player for a gating match. Raises Problem if the name is invalid."""
+        player = self._find(word)
+        if version_of(player):
+            text = "compare code versions with `abtest start` or in a tournament"
+            raise Problem(Code.INVALID, f"{word!r} specifies a code version and cannot play in a gating match; {text}")
+        return player
 
     def _find(self, word: str) -> str:
-        """The whole name of a player. Raises Problem with the nearest names when there is none."""
+        """Return the full name of a player. Raises Problem, with similar names, if the player is unknown."""
         gate = self.config().gate
         template = self._state.template(gate.stage.template)
         built_in = template is not None and f"{WORKLOADS}.evaluation" in template.argv
@@ -114,10 +126,12 @@ class Roster:
             if not known_baseline or _looks_like_a_model(name):
                 raise Problem(Code.NOT_FOUND, self._unknown(name, built_in=built_in))
             if at:
-                raise Problem(Code.INVALID, f"{name!r} is a baseline and plays in one way; leave out {at + engine!r}")
+                raise Problem(Code.INVALID, f"the baseline {name!r} does not accept an engine; omit {at + engine!r}")
             return name
         if digest not in self._state.artifacts:
-            raise Problem(Code.CONFLICT, f"the file of {name!r} ({digest[:12]}) was forgotten; upload it again first")
+            raise Problem(
+                Code.CONFLICT, f"the model file of {name!r} ({digest[:12]}) was removed; upload it again first"
+            )
         if engine.startswith(version_players.ENGINE):
             return self._by_version(digest, engine.removeprefix(version_players.ENGINE))
         if engine and built_in:
@@ -128,60 +142,70 @@ class Roster:
         return f"{digest}@{engine or gate.harness}"
 
     def model(self, word: str) -> str:
-        """The sha256 of a model. Raises Problem with the nearest names when there is none."""
+        """Return the sha256 of a model. Raises Problem, with similar names, if the model is unknown."""
         name = word.strip()
-        # One that is not known any more is told by the state machine, with what it was to do.
+        # A full digest is not looked up here. If it is unknown, the state machine reports that with more context.
         digest = name if re.fullmatch(HEX, name) else self.find_model(name)
         if not digest:
             if not self._digests:
                 self.config()
             if name == CHAMPION:
-                raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; `models` lists its models")
-            raise Problem(Code.NOT_FOUND, f"no model of {self._key} is called {name!r}; {self._near(name)}. {MODEL}")
+                raise Problem(Code.NOT_FOUND, f"{self._key} has no champion yet; run `models` to list its models")
+            raise Problem(Code.NOT_FOUND, f"unknown model {name!r} for {self._key}; {self._near(name)}. {MODEL}")
         return digest
 
     def config(self) -> GameConfig:
-        """The config's settings. Raises Problem with the known configs when there are none."""
+        """Return the game config's settings. Raises Problem, listing the known configs, if it does not exist."""
         if self._config is None:
             raise unknown_config(self._key, self._state.configs())
         return self._config
 
     def find_model(self, name: str) -> str:
-        """The sha256 of a model, or an empty text."""
+        """Return the sha256 of the named model, or an empty string if there is none."""
         if name == CHAMPION:
             return queries.champion(self._state, self._key)
-        branch, _, own = name.partition("/")
-        if (known := self._branches.get(branch)) is not None:
-            return Roster(self._state, known).find_model(own or CHAMPION)
+        branch, _, model_name = name.partition("/")
+        if (branch_key := self._branches.get(branch)) is not None:
+            return Roster(self._state, branch_key).find_model(model_name or CHAMPION)
         if generation := GENERATION.fullmatch(name):
             return self._generations.get(int(generation[1]), "")
         if len(name) < MIN_DIGITS:
             return ""
         digits, digests = name.lower(), self._sorted
-        place = bisect_left(digests, digits)
-        found = [digest for digest in digests[place : place + 2] if digest.startswith(digits)]
-        if len(found) > 1:
-            text = f"{name!r} begins the sha256 of several models of {self._key}; give more digits"
+        position = bisect_left(digests, digits)
+        matches = [digest for digest in digests[position : position + 2] if digest.startswith(digits)]
+        if len(matches) > 1:
+            text = f"the sha256 prefix {name!r} matches several models of {self._key}; specify more digits"
             raise Problem(Code.CONFLICT, text)
-        return found[0] if found else ""
+        return matches[0] if matches else ""
 
     def _of_another_line(self, name: str) -> str:
-        """A model of a branch of the same game, or of its parent: the champion by the name of that config, any by the
-        first digits of its sha256; an empty text when there is none."""
+        """Return the sha256 of a model of a related config (the parent or another branch), or an empty string.
+
+        `name` is either a sha256 prefix or the name of a related config, which refers to that config's champion.
+        """
         index = self._state.index
         game = index.game_of(self._key)
-        lines = [line for line in (game, *index.branches.get(game, ())) if line != self._key]
-        if name in lines:
+        related_configs = [
+            config_key for config_key in (game, *index.branches.get(game, ())) if config_key != self._key
+        ]
+        if name in related_configs:
             return queries.champion(self._state, name)
-        every = (digest for line in lines for _, digest in index.models.get(line, ()))
-        found = [one for one in every if one.startswith(name.lower())] if len(name) >= MIN_DIGITS else []
-        if len(found) > 1:
-            raise Problem(Code.CONFLICT, f"{name!r} begins the sha256 of several models of {game}; give more digits")
-        return found[0] if found else ""
+        digests = (digest for config_key in related_configs for _, digest in index.models.get(config_key, ()))
+        matches = (
+            [candidate for candidate in digests if candidate.startswith(name.lower())]
+            if len(name) >= MIN_DIGITS
+            else []
+        )
+        if len(matches) > 1:
+            raise Problem(
+                Code.CONFLICT, f"the sha256 prefix {name!r} matches several models of {game}; specify more digits"
+            )
+        return matches[0] if matches else ""
 
     @cached_property
     def _branches(self) -> dict[str, str]:
-        """The branches of the config by what people call them."""
+        """The config keys of this config's experiment branches, by short branch name."""
         return {name.removeprefix(f"{self._key}."): name for name in self._state.index.branches.get(self._key, ())}
 
     @cached_property
@@ -189,24 +213,28 @@ class Roster:
         return sorted(self._digests)
 
     def _near(self, name: str, others: Iterable[str] = ()) -> str:
-        known = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
-        known += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
-        known += [*self._branches, *([CHAMPION] if queries.champion(self._state, self._key) else []), *others]
-        near = similar(name, known, least=0.5)
-        if near:
-            return f"the nearest names are {', '.join(near)}"
-        return "nothing has a similar name" if self._digests else "it has no model yet"
+        names = [f"g{generation}" for generation in islice(self._generations, MAX_SUGGESTED)]
+        names += [digest[: max(len(name), MIN_DIGITS)] for digest in self._digests[:MAX_SUGGESTED]]
+        names += [*self._branches, *([CHAMPION] if queries.champion(self._state, self._key) else []), *others]
+        suggestions = similar(name, names, least=0.5)
+        if suggestions:
+            return f"similar names: {', '.join(suggestions)}"
+        return "no similar name was found" if self._digests else "this config has no models yet"
 
     def _unknown(self, name: str, *, built_in: bool) -> str:
-        others = f"or a baseline ({', '.join(BASELINES)})" if built_in else "or a baseline that its program knows"
+        baseline_hint = (
+            f"or a baseline ({', '.join(BASELINES)})"
+            if built_in
+            else "or a baseline that the evaluation command supports"
+        )
         return (
-            f"no player of {self._key} is called {name!r}; {self._near(name, BASELINES)}. A player is champion, a "
-            f"generation such as g12, the first {MIN_DIGITS} digits or more of a model's sha256, {others}"
+            f"unknown player {name!r} for {self._key}; {self._near(name, BASELINES)}. Specify a player as champion, a "
+            f"generation such as g12, at least {MIN_DIGITS} leading digits of a model's sha256, {baseline_hint}"
         )
 
     def short_names(self, players: Iterable[str]) -> dict[str, str]:
-        """What people call these players, each another name: `g12`, with its engine where that is not the usual one."""
-        usual = self._config.gate.harness if self._config is not None else ""
+        """Return a unique display name for each player, such as `g12`. A non-default engine is appended."""
+        default_engine = self._config.gate.harness if self._config is not None else ""
         generations = {digest: f"g{generation}" for generation, digest in self._generations.items()}
         for branch, key in self._branches.items():
             for _, digest in self._state.index.models.get(key, ()):
@@ -215,40 +243,56 @@ class Roster:
         for player in players:
             digest, engine = model_of(player), self._called(player.partition("@")[2], version_of(player))
             name = generations.get(digest, digest[:12]) or player
-            names[player] = name if engine in ("", usual) else f"{name}@{engine}"
-        taken = Counter(names.values())
-        return {player: name if taken[name] == 1 else player for player, name in names.items()}
+            names[player] = name if engine in ("", default_engine) else f"{name}@{engine}"
+        name_counts = Counter(names.values())
+        return {player: name if name_counts[name] == 1 else player for player, name in names.items()}
 
     def _called(self, engine: str, version: str) -> str:
-        """What people call an engine: of a version the beginning of its commit, where it has one."""
-        listed = (one for project in self._state.projects().values() for one in project.versions)
-        known = next((one for one in listed if one.digest.startswith(version)), None) if version else None
-        return f"{version_players.ENGINE}{known.revision(10)}" if known is not None and known.commit else engine
+        """Return the display name of an engine. A code version is shown as its abbreviated commit, if it has one."""
+        all_versions = (candidate for project in self._state.projects().values() for candidate in project.versions)
+        project_version = (
+            next((candidate for candidate in all_versions if candidate.digest.startswith(version)), None)
+            if version
+            else None
+        )
+        return (
+            f"{version_players.ENGINE}{project_version.revision(10)}"
+            if project_version is not None and project_version.commit
+            else engine
+        )
 
 
 def named_model(state: State, word: str, config: str = "") -> str:
-    """The sha256 of a model of one config, or of any when it is the only one so called. Raises Problem."""
+    """Return the sha256 of a named model. If `config` is empty, the name must be unique across all configs.
+
+    Raises Problem if the name is unknown or ambiguous.
+    """
     if word in state.models:
         return word
     if config:
         digest = Roster(state, config).model(word)
         if digest not in state.models:
-            raise Problem(Code.NOT_FOUND, f"no model {digest!r} is known")
+            raise Problem(Code.NOT_FOUND, f"unknown model {digest!r}")
         return digest
-    found = {key: digest for key in state.index.models if (digest := Roster(state, key).find_model(word.strip()))}
-    if len(found) > 1:
-        text = f"{word!r} is a model of {', '.join(sorted(found))}; name the config too, such as {min(found)} {word}"
+    matches = {key: digest for key in state.index.models if (digest := Roster(state, key).find_model(word.strip()))}
+    if len(matches) > 1:
+        text = (
+            f"the model name {word!r} exists in several configs ({', '.join(sorted(matches))}); "
+            f"specify the config too, for example {min(matches)} {word}"
+        )
         raise Problem(Code.CONFLICT, text)
-    if not found:
-        raise Problem(Code.NOT_FOUND, f"no model is called {word!r}; `ringrift-node models` lists them. {MODEL}")
-    return found.popitem()[1]
+    if not matches:
+        raise Problem(Code.NOT_FOUND, f"unknown model {word!r}; run `ringrift-node models` to list the models. {MODEL}")
+    return matches.popitem()[1]
 
 
 def short_names(state: State, digests: Iterable[str], derivation: Derivation | None) -> dict[str, str]:
-    """What people call these models, and those that played the games of a derivation: `g12`."""
+    """Return display names, such as `g12`, for `digests` and for the models that played the derivation's games."""
     window = derivation.window if derivation is not None else None
-    played = [source.name for source in window.models] if window is not None else []
-    return {one: f"g{state.models[one].generation}" for one in (*digests, *played) if one in state.models}
+    source_models = [source.name for source in window.models] if window is not None else []
+    return {
+        digest: f"g{state.models[digest].generation}" for digest in (*digests, *source_models) if digest in state.models
+    }
 
 
 def _looks_like_a_model(name: str) -> bool:

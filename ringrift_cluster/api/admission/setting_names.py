@@ -1,6 +1,6 @@
-"""Refusal of misspelled names in settings, which would be stored and have no effect.
+"""Rejects misspelled names in settings, which would otherwise be stored and have no effect.
 
-The API checks them, not the state machine, so logs that contain such settings still replay.
+The check runs in the API rather than the state machine, so that Raft logs that contain such settings still replay.
 """
 
 from __future__ import annotations
@@ -20,34 +20,44 @@ FILE_KINDS = ("default", "model", "games", "checkpoint")
 
 
 def name_problem(name: str, level: int) -> str:
-    """Return why no setting can have this name, with a suggestion; empty when it is valid or nothing is similar."""
+    """Return an error message with a suggestion if `name` is a misspelled setting name, or an empty string."""
     group, separator, key = name.partition("/")
     if group == "controller" and key and key not in POLICIES:
         if key in ("scaling", "autoscaling"):
-            return f"no controller is called {key!r}; use `ringrift-node settings change autoscaling enabled=false`"
+            return (
+                f"unknown controller {key!r}; "
+                "to disable autoscaling, run `ringrift-node settings change autoscaling enabled=false`"
+            )
         suggestion = _suggestion(key, POLICIES, prefix="controller/")
-        return f"no controller is called {key!r}{suggestion}; controllers are {', '.join(sorted(POLICIES))}"
+        return f"unknown controller {key!r}{suggestion}; valid controllers: {', '.join(sorted(POLICIES))}"
     groups = settings_codec.groups_at(level)
     if group not in settings_codec.GROUPS and (suggestion := _suggestion(group, groups, suffix=separator + key)):
-        return f"no setting is called {name!r}{suggestion}; settings are {settings_codec.names_at(level)}"
+        return f"unknown setting {name!r}{suggestion}; valid settings: {settings_codec.names_at(level)}"
     return ""
 
 
 def key_problem(state: State, name: str, value: Struct) -> str:
-    """Return which work type or file kind in a setting is a misspelling of a built-in one; empty when none is.
+    """Return an error message if the setting misspells a built-in work type or artifact kind, or an empty string.
 
-    Users define types and kinds of their own, so only a name that is one typing error away is refused, and only if
-    neither the cluster nor the stored setting has it already.
+    Users can define their own types and kinds. A name is therefore rejected only if it is one typo away from a built-in
+    name and is not already used by the cluster or the stored setting.
     """
-    row = state.settings.get(name)
-    stored = {field: keys for field, keys, _ in _maps(settings_codec.decode(name, row.value))} if row else {}
+    setting = state.settings.get(name)
+    stored = {field: keys for field, keys, _ in _maps(settings_codec.decode(name, setting.value))} if setting else {}
     for field, keys, built_in in _maps(value):
         for key in keys:
-            meant = next((known for known in built_in if key != known and _one_edit_apart(key.lower(), known)), "")
-            if meant and key not in stored.get(field, ()) and not _is_in_use(state, key):
+            intended = next(
+                (
+                    built_in_name
+                    for built_in_name in built_in
+                    if key != built_in_name and _one_edit_apart(key.lower(), built_in_name)
+                ),
+                "",
+            )
+            if intended and key not in stored.get(field, ()) and not _is_in_use(state, key):
                 return (
-                    f"{field} has the key {key!r}, which no work item or template uses (did you mean {meant}?); "
-                    "for a name of your own, add its work item or template first"
+                    f"{field} has the key {key!r}, which no work item or template uses (did you mean {intended}?); "
+                    "to use a custom name, add its work item or template first"
                 )
     return ""
 
@@ -74,14 +84,17 @@ def _is_in_use(state: State, key: str) -> bool:
 
 
 def _one_edit_apart(given: str, known: str) -> bool:
-    """Return whether one changed, added, dropped or swapped letter explains the difference. `training2` is a name."""
+    """Return whether the names differ by one changed, added, dropped or swapped letter.
+
+    A numeric suffix, as in `training2`, is not treated as a typo.
+    """
     if given.rstrip("0123456789") == known != given:
         return False
-    same = next((n for n, letter in enumerate(given) if letter != known[n : n + 1]), len(given))
-    a, b = given[same:], known[same:]
+    prefix_length = next((n for n, letter in enumerate(given) if letter != known[n : n + 1]), len(given))
+    a, b = given[prefix_length:], known[prefix_length:]
     return a[1:] == b[1:] or a[1:] == b or a == b[1:] or a[:2][::-1] + a[2:] == b
 
 
 def _suggestion(given: str, names: Collection[str], prefix: str = "", suffix: str = "") -> str:
-    meant = similar(given, names, most=1)
-    return f" (did you mean {prefix}{meant[0]}{suffix}?)" if meant else ""
+    matches = similar(given, names, most=1)
+    return f" (did you mean {prefix}{matches[0]}{suffix}?)" if matches else ""

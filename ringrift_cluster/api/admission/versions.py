@@ -1,4 +1,4 @@
-"""Versions of projects as people name them, and what no change of their list may do."""
+"""Resolves the names that users give to code versions, and validates changes to a project's list of versions."""
 
 from __future__ import annotations
 
@@ -14,62 +14,77 @@ NEWEST, PREVIOUS = "newest", "previous"
 
 
 def find(state: State, word: str, project: str = "") -> tuple[str, ProjectVersion]:
-    """The version that somebody means, with its project. Raises Problem with those that it may be."""
-    known = state.projects()
-    if project and project not in known:
-        raise Problem(Code.NOT_FOUND, f"no project is called {project!r}; known are {', '.join(known) or 'none'}")
-    asked = {name: versions for name, versions in known.items() if project in ("", name)}
+    """Resolve `word` to a project name and a code version. Raises Problem unless exactly one version matches."""
+    projects = state.projects()
+    if project and project not in projects:
+        raise Problem(Code.NOT_FOUND, f"unknown project {project!r}; known projects: {', '.join(projects) or 'none'}")
+    searched_projects = {name: versions for name, versions in projects.items() if project in ("", name)}
     digits = word.strip().lower()
     if digits in (NEWEST, PREVIOUS):
-        found = [(name, one) for name, versions in asked.items() if (one := _beside(versions, digits)) is not None]
+        matches = [
+            (name, version)
+            for name, versions in searched_projects.items()
+            if (version := _beside(versions, digits)) is not None
+        ]
     else:
-        found = [(name, one) for name, versions in asked.items() for one in _called(versions, digits)]
-    if not found and digits == PREVIOUS:
-        raise Problem(Code.NOT_FOUND, "no listed version was used before this one; choose one by its commit")
-    if not found:
-        names = [one.title for versions in asked.values() for one in reversed(versions.versions)][:5]
-        raise Problem(Code.NOT_FOUND, f"no version is called {word!r}; the latest are {', '.join(names) or 'none'}")
-    if len(found) > 1:
-        names = [f"{one.title} of {name}" for name, one in found[:5]]
+        matches = [
+            (name, version) for name, versions in searched_projects.items() for version in _called(versions, digits)
+        ]
+    if not matches and digits == PREVIOUS:
+        raise Problem(Code.NOT_FOUND, "the version list has no previous version; select a version by its commit")
+    if not matches:
+        names = [version.title for versions in searched_projects.values() for version in reversed(versions.versions)][
+            :5
+        ]
+        raise Problem(Code.NOT_FOUND, f"unknown version {word!r}; latest versions: {', '.join(names) or 'none'}")
+    if len(matches) > 1:
+        names = [f"{version.title} of {name}" for name, version in matches[:5]]
         raise Problem(
-            Code.INVALID, f"{word!r} may be {' or '.join(names)}; give more digits of the first, or a project"
+            Code.INVALID,
+            f"ambiguous version {word!r}: it matches {' and '.join(names)}; "
+            "specify more digits of the digest, or a project",
         )
-    return found[0]
+    return matches[0]
 
 
 def _beside(versions: ProjectVersions, word: str) -> ProjectVersion | None:
-    """The newest version, or the one that was used before."""
+    """Return the newest version if `word` is `newest`, and the previously selected version otherwise."""
     return versions.versions[-1] if word == NEWEST else versions.find(versions.before)
 
 
 def _called(versions: ProjectVersions, digits: str) -> list[ProjectVersion]:
-    """Those whose digest or commit begins so. A commit means its own files, unless only changed ones were packed."""
+    """Return the versions whose digest or commit starts with `digits`.
+
+    A commit refers to its clean version, unless only versions with uncommitted changes were uploaded.
+    """
     commit, dirty = digits.removesuffix(DIRTY), digits.endswith(DIRTY)
-    of_commit = [one for one in versions.versions if commit and one.commit.lower().startswith(commit)]
-    clean = [] if dirty else [one for one in of_commit if one.clean]
-    changed = [one for one in of_commit if not one.clean]
-    by_digest = [one for one in versions.versions if digits and one.digest.startswith(digits)]
-    return list(dict.fromkeys([*by_digest, *(clean or changed)]))
+    by_commit = [version for version in versions.versions if commit and version.commit.lower().startswith(commit)]
+    clean = [] if dirty else [version for version in by_commit if version.clean]
+    modified = [version for version in by_commit if not version.clean]
+    by_digest = [version for version in versions.versions if digits and version.digest.startswith(digits)]
+    return list(dict.fromkeys([*by_digest, *(clean or modified)]))
 
 
 def needed(state: State) -> set[str]:
-    """The versions that stay in the lists: those in use, and those that play in tournaments and tests."""
+    """Return the digests of the versions that must stay listed: in use, or in a running tournament or A/B test."""
     plans = (plan.spec.players for plan in state.plans.values() if plan.status is PlanStatus.RUNNING)
-    playing = tuple(filter(None, (version_of(player) for players in plans for player in players)))
-    listed = (one.digest for project in state.projects().values() for one in project.versions)
-    return in_use(state) | {digest for digest in listed if digest.startswith(playing)}
+    playing_prefixes = tuple(filter(None, (version_of(player) for players in plans for player in players)))
+    digests = (version.digest for project in state.projects().values() for version in project.versions)
+    return in_use(state) | {digest for digest in digests if digest.startswith(playing_prefixes)}
 
 
 def problem_with(state: State, name: str, new: ProjectVersions) -> str:
-    """Why the list of a project's versions cannot become this one; empty when it can."""
+    """Return why the project's version list cannot be changed to `new`, or an empty string if it can."""
     file = state.artifacts.get(new.selected)
     if file is None or file.kind != PROJECT:
-        return (
-            f"no packed version {new.selected[:12]} was uploaded; `ringrift-node workload update` packs and uploads one"
-        )
+        return f"version {new.selected[:12]} has not been uploaded; run `ringrift-node workload update` to upload one"
     old = state.project(name)
-    gone = {one.digest for one in old.versions} - {one.digest for one in new.versions} if old is not None else set()
-    if still := sorted(gone & needed(state)):
-        why = "a job runs it, it plays a match, or somebody keeps a model that it made"
-        return f"version {still[0][:12]} stays in the list while {why}"
+    removed = (
+        {version.digest for version in old.versions} - {version.digest for version in new.versions}
+        if old is not None
+        else set()
+    )
+    if still_needed := sorted(removed & needed(state)):
+        reason = "a job is running it, it is playing a match, or it trained a pinned model"
+        return f"cannot remove version {still_needed[0][:12]} from the list while {reason}"
     return ""

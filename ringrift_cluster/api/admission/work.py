@@ -1,4 +1,4 @@
-"""Items of requests: read, made into commands, and compared with the template that starts their program."""
+"""Decodes submitted work items, converts them to commands, and validates them against their job templates."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from statemachine.replica import Consistency
 from statemachine.state import State
 from statemachine.types import Input, Take
 
-#: parameters that a note names
+#: Maximum number of parameters that one note mentions.
 MOST_NAMED = 8
 
 
@@ -38,7 +38,7 @@ _shape = msgspec.json.Decoder(_Shape).decode
 
 
 def decode_items(raw: bytes) -> NewWork | list[NewWork]:
-    """One object, a list, or {"items": [...]}."""
+    """Decode a single work item, a list of items, or an object of the form {"items": [...]}."""
     if raw.lstrip()[:1] == b"[":
         return _list(raw)
     if b'"items"' in raw and _shape(raw).items is not UNSET:
@@ -47,16 +47,16 @@ def decode_items(raw: bytes) -> NewWork | list[NewWork]:
 
 
 def decode_selfplay(raw: bytes) -> NewWork:
-    """Selfplay as the former orchestrator was asked for it: what is no field of an item is a parameter."""
-    given = msgspec.json.decode(raw, type=dict[str, object])
-    given = {"config" if name == "config_key" else name: value for name, value in given.items() if value is not None}
-    own = {name: given.pop(name) for name in NewWork.__struct_fields__ if name in given}
-    given.pop("force", None)
-    return msgspec.convert({"params": given, **own, "work_type": "selfplay"}, NewWork)
+    """Decode a self-play request in the legacy orchestrator's format. Unknown fields become parameters of the item."""
+    fields = msgspec.json.decode(raw, type=dict[str, object])
+    fields = {"config" if name == "config_key" else name: value for name, value in fields.items() if value is not None}
+    item_fields = {name: fields.pop(name) for name in NewWork.__struct_fields__ if name in fields}
+    fields.pop("force", None)
+    return msgspec.convert({"params": fields, **item_fields, "work_type": "selfplay"}, NewWork)
 
 
 def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
-    """The command that adds an item of a request."""
+    """Return the AddWork command for a submitted work item."""
     params = {key: as_text(value) for key, value in item.params.items()}
     board, players = item.board_type, item.num_players
     if isinstance(item.config, str):
@@ -70,16 +70,16 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
         params = {**{name: as_text(value) for name, value in extra.items()}, **params}
     if not key and board:
         if not players:
-            raise Problem(Code.INVALID, f"board_type {board!r} needs num_players beside it to name a config")
+            raise Problem(Code.INVALID, f"board_type {board!r} requires num_players to identify a game config")
         key = f"{board}_{players}p"
     inputs, takes = [], []
-    for one in item.inputs:
-        if bool(one.digest) == bool(one.work):
-            raise Problem(Code.INVALID, f"the input {one.name!r} names a digest or the work that makes it, one of them")
-        if one.work:
-            takes.append(Take(one.name, one.work, one.output))
+    for item_input in item.inputs:
+        if bool(item_input.digest) == bool(item_input.work):
+            raise Problem(Code.INVALID, f"input {item_input.name!r} must specify exactly one of `digest` and `work`")
+        if item_input.work:
+            takes.append(Take(item_input.name, item_input.work, item_input.output))
         else:
-            inputs.append(Input(one.name, one.digest))
+            inputs.append(Input(item_input.name, item_input.digest))
     command = AddWork(
         work=work_id,
         work_type=item.work_type,
@@ -100,41 +100,46 @@ def to_command(item: NewWork, work_id: str, at_ms: int) -> AddWork:
 
 
 def completed(state: State | None, command: AddWork) -> AddWork:
-    """The item with what it does not say and its config does: template, parameters, needs and model."""
+    """Fill in the template, parameters, resource needs and model that the item omits from its game config."""
     return command if state is None else work_defaults.complete(state, command)
 
 
 def in_order(commands: Sequence[AddWork], misfits: Mapping[int, str]) -> tuple[list[int], dict[int, str]]:
-    """The places of new items, each after those that it depends on, and of the others why they are refused.
+    """Sort new items so that each follows its dependencies. Return their indexes and the rejection reasons by index.
 
-    Refused are misfits, what depends on them, and what waits for a circle.
+    The rejected items are those in `misfits`, those that depend on a rejected item, and those blocked by a dependency
+    cycle.
     """
     if not any(command.depends_on for command in commands):
         return [n for n in range(len(commands)) if n not in misfits], dict(misfits)
-    places = {command.work: n for n, command in enumerate(commands)}
-    before = {n: [places[name] for name in one.depends_on if name in places] for n, one in enumerate(commands)}
-    sorter = TopologicalSorter(before)
-    circle = ""
+    index_by_id = {command.work: n for n, command in enumerate(commands)}
+    dependencies = {
+        n: [index_by_id[name] for name in one.depends_on if name in index_by_id] for n, one in enumerate(commands)
+    }
+    sorter = TopologicalSorter(dependencies)
+    cycle = ""
     try:
         sorter.prepare()
     except CycleError as error:
-        circle = " -> ".join(commands[n].work for n in reversed(error.args[1]))
+        cycle = " -> ".join(commands[n].work for n in reversed(error.args[1]))
     order: list[int] = []
-    wrong = dict(misfits)
+    rejections = dict(misfits)
     while ready := sorter.get_ready():
         for n in sorted(ready):
-            refused = next((other for other in before[n] if other in wrong), None)
-            if refused is not None:
-                wrong.setdefault(n, f"it depends on {commands[refused].work!r}, which is refused")
+            rejected_dependency = next((other for other in dependencies[n] if other in rejections), None)
+            if rejected_dependency is not None:
+                rejections.setdefault(
+                    n, f"the item depends on {commands[rejected_dependency].work!r}, which was rejected"
+                )
             order.append(n)
         sorter.done(*ready)
-    for n in before.keys() - set(order):
-        wrong.setdefault(n, f"it would wait for ever, since items depend on each other: {circle}")
-    return [n for n in order if n not in wrong], wrong
+    for n in dependencies.keys() - set(order):
+        rejections.setdefault(n, f"the item is blocked by a dependency cycle: {cycle}")
+    return [n for n in order if n not in rejections], rejections
 
 
 async def misfits(call: Call, commands: Sequence[AddWork]) -> dict[int, str]:
-    """Which of some new items do not fit their templates, by their places, and why."""
+    """Validate new items against their templates, and return the error messages by item index."""
     state = call.services.replica.live_state()
     if state is None or not any(misfit(state, command) for command in commands):
         return {}
@@ -142,30 +147,36 @@ async def misfits(call: Call, commands: Sequence[AddWork]) -> dict[int, str]:
     def ask(state: State) -> dict[int, str]:
         return {n: text for n, command in enumerate(commands) if (text := misfit(state, command))}
 
-    # This node may not have heard yet how the template was changed.
+    # Check again with a linearizable read, because this node may not have applied a recent template change yet.
     return await read_state(call, ask, View(consistency=Consistency.LINEARIZABLE))
 
 
 def misfit(state: State, command: AddWork) -> str:
-    """What a new item lacks for its template, or that its program does not play its engine; empty when it fits."""
+    """Return an error message if the item lacks what its template requires or uses an unsupported engine.
+
+    Return an empty string if the item is valid.
+    """
     name, template = command.template, state.template(command.template)
     if not name or command.work in state.work:
         return ""
     if template is None:
-        return f"no setting template/{name} exists{known_names(name, state.templates())}"
-    every = ", ".join(sorted(templates.parameters(template)))
+        return f"the setting template/{name} does not exist{known_names(name, state.templates())}"
+    parameter_names = ", ".join(sorted(templates.parameters(template)))
     missing = templates.missing(template, command, work_defaults.inputs_of(command))
     if missing == ["model"] and state.config(command.config) is not None:
-        said = "add the item again once `ringrift-node models` shows one"
-        return f"{command.config} has no model yet, which the template {name!r} reads; {said}"
+        advice = "add the item again when `ringrift-node models` shows a model"
+        return f"template {name!r} requires a model, but {command.config} has none yet; {advice}"
     if missing:
-        asked = " and ".join(f"{{{name}}}" for name in missing)
-        return f"template {name!r} asks for {asked}, which the item does not give; it reads {every}"
+        placeholders = " and ".join(f"{{{name}}}" for name in missing)
+        return (
+            f"template {name!r} requires {placeholders}, which the item does not provide; "
+            f"template parameters: {parameter_names}"
+        )
     return work_defaults.unplayed(state, name, command.params)
 
 
 class Notes:
-    """What is worth saying about the accepted items of a request, which mostly get the same answer."""
+    """Builds warnings about the accepted items of one request. Results are cached, since most items share theirs."""
 
     def __init__(self, state: State | None, commands: Sequence[AddWork]) -> None:
         self._state = state
@@ -173,28 +184,32 @@ class Notes:
         self._said: dict[tuple[str, str, str, tuple[str, ...]], str] = {}
 
     def on(self, command: AddWork) -> str:
-        """Which parameters of an item its template does not name, whether its config has settings, and the like."""
+        """Return the warnings for an item, such as parameters that its template does not use or an unknown config."""
         if self._state is None:
             return ""
         missing = self._missing(self._state, command) if command.depends_on else []
-        about = command.work_type, command.template, command.config, (*command.params, *missing)
-        if about not in self._said:
-            self._said[about] = self._note(self._state, command, missing)
-        return self._said[about]
+        cache_key = command.work_type, command.template, command.config, (*command.params, *missing)
+        if cache_key not in self._said:
+            self._said[cache_key] = self._note(self._state, command, missing)
+        return self._said[cache_key]
 
     def _missing(self, state: State, command: AddWork) -> list[str]:
         return [name for name in command.depends_on if name not in state.work and name not in self._added]
 
     def _note(self, state: State, command: AddWork, missing: Sequence[str]) -> str:
-        # At feature level 3 it would have been refused.
-        said = [f"it waits for {name!r}, which does not exist" for name in missing[:1]]
+        # At feature level 3, an item with a missing dependency would have been rejected.
+        notes = [f"the item depends on {name!r}, which does not exist" for name in missing[:1]]
         if not command.template:
-            said.append(work_defaults.left_to_workers(state, command))
+            notes.append(work_defaults.left_to_workers(state, command))
         template = state.template(command.template)
         if template is not None:
             names = templates.parameters(template)
-            # Programs read parameters from their spec.json too, so these may be no mistake.
-            for name in [one for one in command.params if one not in names.union(templates.BUILT_IN)][:MOST_NAMED]:
-                known = known_names(name, sorted(names))
-                said.append(f"template {command.template!r} does not name {name}, which is in spec.json alone{known}")
-        return "; ".join([*said, *work_defaults.unknown_words(state, command)])
+            # A job can also read parameters from its spec.json, so an unused parameter is not necessarily a mistake.
+            for name in [parameter for parameter in command.params if parameter not in names.union(templates.BUILT_IN)][
+                :MOST_NAMED
+            ]:
+                suggestions = known_names(name, sorted(names))
+                notes.append(
+                    f"template {command.template!r} does not use {name}, so it is passed only in spec.json{suggestions}"
+                )
+        return "; ".join([*notes, *work_defaults.unknown_words(state, command)])
