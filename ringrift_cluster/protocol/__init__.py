@@ -1,1 +1,1 @@
-"""The bodies, queries and answers of the API, a resource a file; the client library uses them too."""
+"""The request, query and response types of the API, one module per resource. The client library also uses them."""

@@ -1,4 +1,4 @@
-"""Tests of two players, or of one model with two settings."""
+"""API types for A/B tests, which compare two players or two search settings of one model."""
 
 from __future__ import annotations
 
@@ -12,27 +12,33 @@ from statemachine.types import GauntletId, Short
 
 
 class NewAbTest(NewPlan, frozen=True, kw_only=True):
-    """`model_a` and `model_b` are players as in a tournament, such as `g12` and `champion`, or `g12@gumbel-mcts:16` and
-    `g12@gumbel-mcts:64`.
+    """A request to start an A/B test.
 
-    The test ends as soon as one of them is known to be stronger, or neither by `elo`. A `fixed` one plays all games.
+    `model_a` and `model_b` are player names as in a tournament, such as `g12` and `champion`, or `g12@gumbel-mcts:16`
+    and `g12@gumbel-mcts:64`.
+
+    The test stops as soon as it shows that one player is stronger, or that the difference is less than `elo`. If
+    `fixed` is true, all games are played.
     """
 
     test_id: GauntletId | None = None
     model_a: Short
     model_b: Short
-    #: at most; of a fixed test exactly
+    #: The maximum number of games, or the exact number if `fixed` is true.
     target_games: Annotated[int, Meta(ge=2, le=10**6)] = 1_000
     fixed: bool = False
-    #: the difference that matters: a smaller one takes more games to tell, about four times as many for the half
+    #: The smallest Elo difference to detect. Halving it requires about four times as many games.
     elo: Annotated[int, Meta(ge=1, le=4_000)] = 35
-    #: how sure the answer is to be
+    #: The required confidence level of the result.
     confidence_threshold: Annotated[float, Meta(ge=0.501, le=0.999)] = 0.95
 
 
 class AbTest(Struct, frozen=True):
-    """`elo` is how much stronger a is than b; the true difference is between `elo_low` and `elo_high` with the
-    probability `confidence`. `winner` is empty while nobody is known to be stronger."""
+    """The status of an A/B test. `elo` is the estimated Elo advantage of `a` over `b`.
+
+    `elo_low` and `elo_high` bound the confidence interval at the level `confidence`. `winner` is empty until one player
+    is shown to be stronger.
+    """
 
     test_id: str
     config: str
@@ -40,7 +46,7 @@ class AbTest(Struct, frozen=True):
     a: str
     b: str
     winner: str
-    #: one sentence on where the test stands
+    #: A one-sentence summary of the result so far.
     verdict: str
     games: int
     target_games: int
@@ -54,26 +60,26 @@ class AbTest(Struct, frozen=True):
     elo_high: float
     confidence: float
     description: str
-    #: short names of both
+    #: Short display names of both players.
     names: dict[str, str]
 
 
 class AbTestQuery(View, frozen=True, kw_only=True):
-    test_id: Annotated[str, Meta(max_length=80, description="The test's id; the newest one when it is left out.")] = ""
+    test_id: Annotated[str, Meta(max_length=80, description="The ID of the A/B test. Default: the newest test.")] = ""
 
 
 class AbTestList(Struct, frozen=True):
-    """Newest first."""
+    """A page of A/B tests, newest first."""
 
     tests: list[AbTest]
     next: str
 
 
 class AbTestGames(Games, frozen=True, kw_only=True):
-    """Games of a test. `winner` is model_a, model_b or draw."""
+    """Externally played games to record for an A/B test. `winner` is model_a, model_b or draw."""
 
     test_id: GauntletId
-    #: taken from older scripts, and not kept
+    #: Accepted for compatibility with older scripts, but not stored.
     game_length: int = 0
     metadata: dict[Short, Scalar] = {}
 

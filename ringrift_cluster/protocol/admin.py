@@ -1,4 +1,4 @@
-"""Orders to a node or to the whole cluster."""
+"""API types for administrative operations on a node or on the whole cluster."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from statemachine.types import Id, Short
 
 class Shutdown(Struct, frozen=True, forbid_unknown_fields=True):
     reason: Short = ""
-    #: this node when left out
+    #: Default: the node that receives the request.
     node_id: Id | None = None
-    #: stop this node's jobs with their grace instead of leaving them for adoption
+    #: Stop the node's jobs gracefully, instead of leaving them running to be reattached after a restart.
     stop_jobs: bool = False
 
 
@@ -24,7 +24,7 @@ class ShuttingDown(Struct, frozen=True):
 
 class RestartOrder(Struct, frozen=True, forbid_unknown_fields=True):
     reason: Short = ""
-    #: this node when left out
+    #: Default: the node that receives the request.
     node_id: Id | None = None
 
 
@@ -43,7 +43,7 @@ class AdminHealth(Struct, frozen=True):
 
 
 class SavedRequest(Struct, frozen=True):
-    """A request to send as it is."""
+    """An HTTP request that a client can send unchanged."""
 
     method: str
     path: str
@@ -51,16 +51,19 @@ class SavedRequest(Struct, frozen=True):
 
 
 class StaleJob(Struct, frozen=True):
-    """A job whose worker is silent. A negative lease is over and waits for the clock."""
+    """A job whose worker has stopped reporting.
+
+    A negative `lease_ends_in_ms` means that the lease has expired but the cluster has not processed the expiry yet.
+    """
 
     job: str
     work: str
     peer: str
-    #: `unknown`: it is no node but a worker that claims
+    #: `unknown` if the job belongs to an external worker rather than a node.
     peer_status: str
     lease_ends_in_ms: int
     silent_ms: int = 0
-    #: puts the item back into the queue at once; for a worker that is dead
+    #: A request that requeues the work item immediately. Use it if the worker is dead.
     reset: SavedRequest | None = None
 
 

@@ -1,4 +1,4 @@
-"""Files, who holds them, and where copies are missing."""
+"""API types for artifacts, their replicas and their replication status."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from statemachine.schema.artifacts import Artifact
 from statemachine.settings import Artifacts
 from statemachine.types import Short
 
-#: the size of the largest file that a node accepts
+#: The size of the largest file that a node accepts.
 MAX_UPLOAD_BYTES = 4 * 1024 * 1024 * 1024
 
 
 class ArtifactFilter(Cursor, frozen=True, kw_only=True):
-    kind: Annotated[str, Meta(max_length=128, description="Only files of this kind (games, model, ...).")] = ""
-    config: Annotated[str, Meta(max_length=64, description="Only files of this game config.")] = ""
-    peer: Annotated[str, Meta(max_length=128, description="Only files this node holds.")] = ""
+    kind: Annotated[str, Meta(max_length=128, description="Filter by artifact kind (games, model, ...).")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
+    peer: Annotated[str, Meta(max_length=128, description="Return only artifacts that this node stores.")] = ""
 
 
 class ArtifactList(Struct, frozen=True):
@@ -30,7 +30,7 @@ class ArtifactList(Struct, frozen=True):
 
 
 class ManifestList(Struct, frozen=True):
-    """Holders by name. `total_files` counts each file once, however many copies it has."""
+    """A page of the nodes that store artifacts, by name. `total_files` counts each artifact once, not per replica."""
 
     nodes: list[Manifest]
     total_files: int
@@ -38,7 +38,7 @@ class ManifestList(Struct, frozen=True):
 
 
 class NodeFiles(Struct, frozen=True):
-    """A page of one node's files, newest first. A page may be short while there is more."""
+    """A page of one node's artifacts, newest first. A page may be short even if more pages follow."""
 
     manifest: Manifest
     files: list[File]
@@ -46,11 +46,11 @@ class NodeFiles(Struct, frozen=True):
 
 
 class PlanPage(View, frozen=True, kw_only=True):
-    after: Annotated[int, Meta(ge=0, le=2**40, description="`next` of the answer before.")] = 0
+    after: Annotated[int, Meta(ge=0, le=2**40, description="The `next` value of the previous response.")] = 0
 
 
 class MissingCopy(Struct, frozen=True):
-    """A copy that a storage node should fetch from `sources`, or that `via` should put into an object store."""
+    """A missing replica. A storage node must fetch it from `sources`, or `via` must upload it to an object store."""
 
     digest: str
     kind: str
@@ -66,7 +66,7 @@ class DoubtedCopy(Struct, frozen=True):
 
 
 class Room(Struct, frozen=True):
-    """What a storage node holds, and its quota; 0 is none."""
+    """The used space and the quota of a storage node. A quota of 0 means no quota."""
 
     node_id: str
     held_bytes: int
@@ -74,25 +74,25 @@ class Room(Struct, frozen=True):
 
 
 class SyncStatus(Struct, frozen=True):
-    """The plan for the rows that were looked at, and what this node does about its part of it."""
+    """The replication plan for one page of artifacts, and this node's progress on its part of the plan."""
 
-    #: SYNCED: nothing is missing among these rows. SYNCING: copies are. LOST: a file has no holder that is there
+    #: SYNCED if this page has no missing replicas, SYNCING if it has some, LOST if an artifact has no live replica.
     state: str
     missing: list[MissingCopy]
     missing_bytes: int
-    #: files that nobody who is there can deliver
+    #: Artifacts that no live node can serve.
     lost: tuple[str, ...]
     doubted: list[DoubtedCopy]
     storage_nodes: list[Room]
     stores: list[str]
-    #: how often a look was asked for
+    #: Number of times that a sync has been requested.
     asked: int
     rules: Artifacts
     total_files: int
-    #: the rows that come next, as `after`; 0 at the end
+    #: The `after` value for the next page, or 0 on the last page.
     next: int
     node_id: str
-    #: this node's own part; None before its agent has begun
+    #: This node's storage status, or None before its agent has started.
     node: StorageStatus | None
 
 
@@ -101,14 +101,17 @@ class Sync(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ArtifactView(Struct, frozen=True):
-    """A file and the live nodes that serve it: (peer, address)."""
+    """An artifact and the live nodes that serve it, as (node ID, address) pairs."""
 
     artifact: Artifact
     holders: tuple[tuple[str, str], ...]
 
 
 class Stored(Struct, frozen=True):
-    """`new` is false when the cluster knew the file already; this node is a holder now in any case."""
+    """The result of an upload to this node. `new` is false if the artifact was already registered.
+
+    This node stores a replica in either case.
+    """
 
     digest: str
     size_bytes: int
@@ -117,7 +120,7 @@ class Stored(Struct, frozen=True):
 
 
 class Received(Struct, frozen=True):
-    """How much of a file has come; `stored` once it is whole and verified."""
+    """The progress of a chunked upload. `stored` is true once the file is complete and verified."""
 
     received_bytes: int
     stored: bool

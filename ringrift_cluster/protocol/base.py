@@ -1,4 +1,4 @@
-"""The bases of the bodies, queries and answers. The client library uses them too: nothing here needs a server."""
+"""Base types for API requests and responses. The client library imports them, so they must not need the server."""
 
 from __future__ import annotations
 
@@ -14,55 +14,56 @@ T = TypeVar("T", bound=Struct)
 
 
 def as_json(value: Any) -> Any:
-    """Structs as plain data, the way JSON shows them."""
+    """Convert a value to plain data by encoding and decoding it as JSON."""
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
 def answer_from(kind: type[T], *sources: object, **others: Any) -> T:
-    """A Struct with `others`; each further field is that of the same name in the first source that has one."""
+    """Build a Struct from `others`, copying each remaining field from the first source that has that attribute."""
     fields = (name for name in kind.__struct_fields__ if name not in others)
     return kind(
-        **{name: getattr(next(one for one in sources if hasattr(one, name)), name) for name in fields}, **others
+        **{name: getattr(next(source for source in sources if hasattr(source, name)), name) for name in fields},
+        **others,
     )
 
 
 class View(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Query parameters that every read takes."""
+    """The query parameters that every read accepts."""
 
     consistency: Annotated[
         Consistency,
         Meta(
-            description="`local`: what this node has applied; `fresh`: not older than a few seconds; "
-            "`linearizable`: after everything acknowledged before the read."
+            description="`local`: read this node's applied state; `fresh`: read state at most a few seconds old; "
+            "`linearizable`: include every write that was acknowledged before the read."
         ),
     ] = Consistency.LOCAL
-    index: Annotated[int, Meta(ge=0, le=2**62, description="Answer from a view at this applied index or later.")] = 0
+    index: Annotated[int, Meta(ge=0, le=2**62, description="Minimum applied Raft log index of the state to read.")] = 0
     wait: Annotated[
-        float, Meta(ge=0, le=60, description="Seconds to wait for `index` before answering 503 `stale`.")
+        float, Meta(ge=0, le=60, description="Seconds to wait for `index` before responding with 503 `stale`.")
     ] = 0.0
 
 
 class Page(View, frozen=True, kw_only=True):
-    """A read that lists rows."""
+    """The query parameters of a read that returns a list."""
 
-    limit: Annotated[int, Meta(ge=1, le=1000, description="Rows in one answer.")] = 100
+    limit: Annotated[int, Meta(ge=1, le=1000, description="Maximum number of results per page.")] = 100
 
 
 class Cursor(Page, frozen=True, kw_only=True):
-    """A read that goes through a table, newest rows first."""
+    """The query parameters of a paginated read, which returns the newest records first."""
 
-    after: Annotated[str, Meta(max_length=160, description="`next` of the page before.")] = ""
+    after: Annotated[str, Meta(max_length=160, description="The `next` value of the previous page.")] = ""
 
 
 class Outcome(Struct, frozen=True):
-    """What a command came to, and where in the log."""
+    """The result of a command, and the Raft log index at which it was applied."""
 
     result: Any
     index: int
 
 
 class Settled(Struct, frozen=True, omit_defaults=True):
-    """What one of several commands came to: a result, or the code and sentence of its refusal."""
+    """The outcome of one command in a batch: its result, or an error code and message if it was rejected."""
 
     result: Any = None
     code: str = ""
@@ -70,7 +71,7 @@ class Settled(Struct, frozen=True, omit_defaults=True):
 
 
 class Outcomes(Struct, frozen=True):
-    """One result for each command, in their order."""
+    """One result per command, in request order."""
 
     results: list[Settled]
     rejected: int
@@ -78,14 +79,14 @@ class Outcomes(Struct, frozen=True):
 
 
 class Requested(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Base of bodies whose command is not idempotent by an id of its own."""
+    """Base class for requests whose command has no ID of its own that makes it idempotent."""
 
-    #: the same as the header `Request-Id`: under it the request takes effect at most once
+    #: Equivalent to the `Request-Id` header. Requests with the same ID take effect at most once.
     request_id: Annotated[str, Meta(max_length=128)] = ""
 
 
 class OfConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Which game is played, as a config or as its board and seats."""
+    """Identifies a game config, either by name or by board type and number of players."""
 
     config: Annotated[str, Meta(max_length=64)] = ""
     board_type: Annotated[str, Meta(max_length=56)] = ""
@@ -102,12 +103,12 @@ Scalar = str | int | float | bool
 Seconds = Annotated[float, Meta(ge=0, le=10**9)]
 
 
-#: a game config by its key, or the board and the seats that make the key
+#: A game config, given as its key or as an object with the board type and number of players.
 Config = str | dict[Short, Scalar]
 
 
 def as_text(value: Scalar) -> str:
-    """A parameter as it is stored: text, and numbers in the shortest decimal form that reads back the same."""
+    """Convert a parameter to its stored string form. Numbers use the shortest representation that round-trips."""
     if isinstance(value, str):
         return value
     return ("false", "true")[value] if isinstance(value, bool) else repr(value)

@@ -1,4 +1,4 @@
-"""Branches: other ways of learning beside a config, and what they have come to."""
+"""API types for experiment branches, which fork a game config with different training settings."""
 
 from __future__ import annotations
 
@@ -9,77 +9,79 @@ from msgspec import Meta, Struct
 from ringrift_cluster.protocol.base import Cursor
 from statemachine.types import NamePart, Short
 
-#: runs of one way of learning; with as many control runs one command starts them
+#: Maximum number of runs per experiment. One command starts them together with an equal number of control runs.
 MAX_RUNS = 32
-#: members of a population
+#: Maximum number of members in population-based training (PBT).
 MAX_MEMBERS = 16
-#: less machine time than this is a slip
+#: Minimum budget. A smaller value is assumed to be a mistake.
 LEAST_GPU_HOURS = 0.001
 
 
 class BranchStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A way of learning beside the config `parent`, which it begins from.
+    """A request to start an experiment branch from the game config `parent`.
 
-    `changes` has paths of fields of that config with their new values, as text or as JSON:
+    `changes` maps field paths of that config to new values, given as strings or as JSON:
     `{"training.stage.params.learning_rate": "3e-4"}`.
     """
 
     parent: NamePart
-    #: the branch is called PARENT.NAME
+    #: The full name of the branch is PARENT.NAME.
     name: NamePart
     changes: Annotated[dict[Short, Any], Meta(max_length=64)] = {}
-    #: of the project's code: the beginning of a commit or digest
+    #: The code version to use, as a prefix of its commit or digest.
     version: Short = ""
-    #: what each run may use, in hours of the fastest machine that plays the game; 0: until a person ends it
+    #: Budget per run, in hours on the fastest machine that plays the game. 0 means no limit.
     gpu_hours: Annotated[float, Meta(ge=0, le=10**6)] = 0
-    #: more than one tells whether the settings are better, and not a champion by chance
+    #: Several runs show whether the settings are better, rather than one champion being stronger by chance.
     runs: Annotated[int, Meta(ge=1, le=MAX_RUNS)] = 1
 
 
 class PopulationStart(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Branches of the config `parent` that learn from each other's games; weak ones go on from the strongest.
+    """A request to start population-based training (PBT) from the game config `parent`.
 
-    `vary` has paths of fields with the ranges in which they vary: `{"training.stage.params.learning_rate":
-    "1e-4..1e-2,log"}`, `2..8` for whole numbers, or `64|128` for one of several values.
+    The members are branches that train on each other's games. Weak members restart from the strongest member.
+
+    `vary` maps field paths to ranges: `{"training.stage.params.learning_rate": "1e-4..1e-2,log"}`. Use `2..8` for
+    integers, or `64|128` for a choice of values.
     """
 
     parent: NamePart
     name: NamePart = "population"
     size: Annotated[int, Meta(ge=2, le=MAX_MEMBERS)] = 4
     vary: Annotated[dict[Short, Short], Meta(min_length=1, max_length=16)]
-    #: what all members may use together, in hours of the fastest machine that plays the game
+    #: Total budget of all members, in hours on the fastest machine that plays the game.
     gpu_hours: Annotated[float, Meta(ge=LEAST_GPU_HOURS, le=10**6)]
 
 
 class PopulationStarted(Struct, frozen=True):
-    """The members, each with the values that it begins with."""
+    """The members of a new population, each with its initial values."""
 
     population: str
     members: dict[str, dict[str, str]]
-    #: of all together
+    #: Total budget of all members.
     gpu_hours: float
-    #: it was started before, and nothing new was
+    #: True if the population already existed, so nothing was started.
     repeat: bool
     index: int
 
 
 class BranchesStarted(Struct, frozen=True):
-    """The configs that learn from now on."""
+    """The runs of a new experiment branch. Each run is a game config of its own."""
 
     branches: list[str]
-    #: runs without changes, which the others are compared with
+    #: Runs with unchanged settings, against which the other runs are compared.
     controls: list[str]
-    #: of each run; 0: until a person ends it
+    #: Budget per run. 0 means no limit.
     gpu_hours: float
-    #: configs that share the machines of the game alike: it and all its branches
+    #: Number of configs that share the game's machines equally: the parent and all its branches.
     sharing: int
-    #: it was started before, and nothing new was
+    #: True if the branch already existed, so nothing was started.
     repeat: bool
     index: int
 
 
 class BranchChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Which branch ends, is taken over or back, and why."""
+    """A request to end a branch, to apply it to its parent (take over), or to undo that (take back)."""
 
     parent: NamePart
     name: NamePart
@@ -87,134 +89,134 @@ class BranchChange(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 
 class BranchesEnded(Struct, frozen=True):
-    """The branches that were running until now."""
+    """The branches that this request stopped."""
 
     ended: list[str]
     index: int
 
 
 class BranchMoved(Struct, frozen=True):
-    """What the parent of a branch goes on with."""
+    """The parent's champion and changed settings after a branch was applied to the parent or reverted."""
 
     branch: str
-    #: of the parent now, and before
+    #: The parent's current champion and its previous champion.
     champion: str
     previous: str
-    #: settings that changed
+    #: The settings that changed.
     settings: list[str]
     index: int
 
 
 class BranchFilter(Cursor, frozen=True, kw_only=True):
-    config: Annotated[str, Meta(max_length=64, description="Only branches of this game config, or this branch.")] = ""
-    name: Annotated[str, Meta(max_length=64, description="Only this branch, with its other runs.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by parent game config or by full branch name.")] = ""
+    name: Annotated[str, Meta(max_length=64, description="Return only this branch, including all its runs.")] = ""
 
 
 class OwnSetting(Struct, frozen=True):
-    """A field that a branch names, so that it keeps its value there when its parent changes."""
+    """A field that a branch overrides. The branch keeps this value when its parent changes."""
 
-    #: its path in the settings, or `version`
+    #: The path of the field in the settings, or `version`.
     field: str
     value: str
-    #: of the parent now, or before it took the branch over; empty where it has none
+    #: The parent's current value, or its value before the branch was applied to it. Empty if the parent has none.
     parent: str
 
 
 class BranchRun(Struct, frozen=True):
-    """One run: a config of its own, with its models, games and totals."""
+    """One run of an experiment branch. It is a game config with its own models, games and totals."""
 
     branch: str
-    #: running, completed, cancelled, failed or taken over
+    #: One of: running, completed, cancelled, failed, taken over.
     status: str
-    #: why it ended, or why it learns nothing now
+    #: Why the run ended, or why it is not training at the moment.
     reason: str
-    #: it changes nothing, so that the others have something to be compared with
+    #: True for a control run, which has unchanged settings and serves as the reference for the other runs.
     control: bool
     differences: list[OwnSetting]
-    #: used, and promised; 0: until a person ends it
+    #: GPU-hours used, and the budget. A budget of 0 means no limit.
     gpu_hours: float
     promised_gpu_hours: float
-    #: that its parent had used by its start; its models count on from there
+    #: GPU-hours that the parent had used when this run started. The totals of the run's models include them.
     start_gpu_hours: float
-    #: played since its start
+    #: Number of games played since the run started.
     games: int
-    #: plays for it; that of its parent until it has one of its own
+    #: The run's champion, which is the parent's champion until the run promotes a model of its own.
     champion: str
-    #: of that champion; -1: it has none
+    #: The generation of the champion, or -1 if there is no champion.
     generation: int
     started_at_ms: int
     finished_at_ms: int
 
 
 class BranchReading(Struct, frozen=True):
-    """How much better a branch is than its parent or its control runs, after equal machine time or cost."""
+    """The Elo difference between a branch and its parent or control runs, at equal machine time or cost."""
 
     at: Literal["machine time", "cost"]
-    #: by each since its start
+    #: The machine time or cost that each side has used since the start.
     spent: str
-    #: in Elo, positive in favour of the branch, with its 95 % interval
+    #: The Elo difference (positive if the branch is stronger) and its 95 % confidence interval.
     difference: int
     low: int
     high: int
     about: Literal["champions", "settings"]
     verdict: Literal["better", "worse", "undecided"]
-    #: all that may be concluded
+    #: The conclusion that the data supports, as a human-readable sentence.
     sentence: str
 
 
 class RatedMember(Struct, frozen=True):
-    """A member in a round of matches."""
+    """The rating of one population member in a round of matches."""
 
     branch: str
-    #: beside the mean of all, with its standard error
+    #: Elo relative to the mean of all members, and its standard error.
     elo: int
     stderr: int
-    #: the fields that vary, as it had them
+    #: The member's values of the varied fields in this round.
     settings: dict[str, str]
 
 
 class PopulationRound(Struct, frozen=True):
-    """What the members' matches said, and what followed from it."""
+    """The results of one round of matches between population members, and the resulting replacement."""
 
-    #: what the population had used
+    #: GPU-hours that the population had used by this round.
     gpu_hours: float
-    #: the strongest first; empty when all had one champion, or nobody played
+    #: Strongest first. Empty if all members had the same champion or no games were played.
     members: list[RatedMember]
-    #: went on from `strongest` with `settings`; empty when nobody did
+    #: The member that restarted from `strongest` with `settings`. Empty if no member was restarted.
     weakest: str
     strongest: str
     settings: dict[str, str]
 
 
 class PopulationView(Struct, frozen=True):
-    """How a population went on."""
+    """The history of a population-based training run."""
 
-    #: ranges by path
+    #: The range of each varied field, by path.
     vary: dict[str, str]
-    #: what all members may use together
+    #: Total budget of all members.
     gpu_hours: float
-    #: in the last matches; empty before there were any
+    #: The strongest member in the latest round. Empty before the first round.
     strongest: str
     rounds: list[PopulationRound]
 
 
 class BranchView(Struct, frozen=True):
-    """A way of learning with all its runs."""
+    """An experiment branch with all its runs."""
 
     parent: str
     name: str
     running: bool
     runs: list[BranchRun]
-    #: empty while there is nothing to compare
+    #: Empty until there are results to compare.
     readings: list[BranchReading]
-    #: what comes next, or what would settle it
+    #: The next step, or what is needed to reach a conclusion.
     next: str
-    #: null for runs that do not learn from each other
+    #: Null unless the runs belong to population-based training.
     population: PopulationView | None = None
 
 
 class BranchList(Struct, frozen=True):
-    """The ways of learning, newest first."""
+    """A page of experiment branches, newest first."""
 
     branches: list[BranchView]
     next: str

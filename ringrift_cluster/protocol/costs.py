@@ -1,4 +1,4 @@
-"""What the machine time of the fleet costs."""
+"""API types for the cost of the fleet's machine time."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from statemachine.schema.models import Cost
 
 
 class CostQuery(View, frozen=True, kw_only=True):
-    hours: Annotated[float, Meta(gt=0, le=168, description="How far back.")] = 24
+    hours: Annotated[float, Meta(gt=0, le=168, description="Length of the reporting period, in hours before now.")] = 24
 
 
 class CostRow(Struct, frozen=True):
-    """The jobs of one config on one node; without a config those that belong to none."""
+    """The cost of one game config's jobs on one node. `config` is empty for jobs that have no config."""
 
     config: str
     node: str
@@ -24,11 +24,11 @@ class CostRow(Struct, frozen=True):
 
 
 class CostTable(Struct, frozen=True):
-    """The dearest first, then those with most machine time."""
+    """Job costs, sorted by cost and then by machine time, highest first."""
 
-    #: how far back; less than was asked for where finished work is kept for a shorter time
+    #: The period covered. It is shorter than requested if finished work is not retained that long.
     hours: float
     total: Cost
     rows: list[CostRow]
-    #: by config, by how much Elo its champion is stronger than the one at the beginning
+    #: The Elo gain of each config's champion since the start of the period.
     elo: dict[str, float]

@@ -1,4 +1,4 @@
-"""Requests read into Structs: other names of a field are taken, and an error names the fields that there are."""
+"""Decodes requests into Structs. Field aliases are accepted, and errors for unknown fields list the valid fields."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from statemachine.types import HEX, HEX_OR_NOTHING, NAME
 
 T = TypeVar("T")
 
-#: fields of one request that are renamed
+#: Maximum number of field aliases that are resolved in one request.
 MAX_RENAMED = 8
-#: bytes of JSON that are read once more to say what is wrong with it
+#: Maximum size of malformed JSON that is parsed a second time to produce a better error message.
 MAX_EXPLAINED_BYTES = 1 << 20
-#: the patterns of texts, as people say them
+#: Human-readable descriptions of the string patterns, for error messages.
 PATTERN_WORDS = {
-    NAME: "a name (letters, digits and . _ : @ / + -, the first a letter or digit)",
-    HEX: "a sha256 (64 digits of lower-case hex)",
-    HEX_OR_NOTHING: "a sha256 (64 digits of lower-case hex)",
+    NAME: "a name (letters, digits and . _ : @ / + -, starting with a letter or digit)",
+    HEX: "a sha256 (64 lower-case hex digits)",
+    HEX_OR_NOTHING: "a sha256 (64 lower-case hex digits)",
 }
 
 _UNKNOWN = re.compile(r"Object contains unknown field `(.*?)`(?: - at `\$(.*)`)?", re.DOTALL)
@@ -36,12 +36,12 @@ _UNKNOWN_WORD = re.compile(r"Invalid enum value '?(.*?)'?(?: - at `\$(.*)`)?", r
 _STEP = re.compile(r"\.([^.\[]+)|\[(?:\.\.\.|\d+)\]")
 
 
-class Undecodable(ValueError):  # noqa: N818 - it is an answer
-    """A request that cannot be read; the text says why, and which fields there are."""
+class Undecodable(ValueError):  # noqa: N818 - it represents an error response
+    """A request cannot be decoded. The message gives the reason and, if a field is unknown, the valid fields."""
 
 
 def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
-    """What `decode` makes of JSON that should be of this type. Raises Undecodable."""
+    """Decode JSON of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
     try:
         return _decoded(decode, raw, kind, msgspec.json.decode, msgspec.json.encode)
     except Undecodable as error:
@@ -49,20 +49,20 @@ def decode_json(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
             raise
         try:
             text_files.parse_json(text_files.decode(raw))
-        except text_files.BadText as found:
-            raise Undecodable(f"JSON is malformed: {found}") from error
+        except text_files.BadText as syntax_error:
+            raise Undecodable(f"JSON is malformed: {syntax_error}") from error
         if text_files.is_marked(raw):
-            raise Undecodable("JSON begins with a byte order mark; save or send it as UTF-8 without one") from error
+            raise Undecodable("JSON starts with a byte order mark; save or send it as UTF-8 without one") from error
         raise
 
 
 def decode_msgpack(decode: Callable[[bytes], T], raw: bytes, kind: Any) -> T:
-    """The same for msgpack."""
+    """Decode msgpack of type `kind` with `decode`, resolving field aliases. Raises Undecodable."""
     return _decoded(decode, raw, kind, msgspec.msgpack.decode, msgspec.msgpack.encode)
 
 
 def decode_plain(raw: bytes) -> Any:
-    """JSON as plain data; None when it is none."""
+    """Decode JSON as plain data, or return None if it is malformed."""
     try:
         return msgspec.json.decode(raw)
     except UNDECODABLE:
@@ -70,12 +70,12 @@ def decode_plain(raw: bytes) -> Any:
 
 
 def decode_values(given: Any, kind: type[T]) -> T:
-    """Values that may be texts, as in a query and in tables saved as JSON. Raises Undecodable."""
+    """Convert values that may be strings, such as query parameters or tables saved as JSON. Raises Undecodable."""
     return _decoded(lambda data: msgspec.convert(data, kind, strict=False), given, kind, _same, _same)
 
 
 def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
-    """`setting_texts.decode` with the known fields in its error. Raises ValueError."""
+    """Decode a setting with `settings_codec.decode`. Raises ValueError, listing the valid fields if one is unknown."""
     try:
         return settings_codec.decode(name, value, level)
     except ValueError as error:
@@ -86,14 +86,14 @@ def decode_setting(name: str, value: str, level: int = NEWEST) -> Struct:
 
 
 def describe_error(error: Exception, kind: Any = None) -> str:
-    """What is wrong with something that cannot be decoded as `kind`, without regular expressions."""
+    """Return a readable message for a failure to decode `kind`, with regular expressions replaced by descriptions."""
     text = str(error)
-    if found := _UNKNOWN.fullmatch(text):
-        return text + known_names(found[1], _fields(kind, found[2] or ""), FIELDS.get(found[1], ()))
-    if found := _UNKNOWN_WORD.fullmatch(text):
-        return text + known_names(found[1], _words(kind, found[2] or ""))
-    for pattern, words in PATTERN_WORDS.items():
-        text = text.replace(f"`str` matching regex {pattern!r}", words)
+    if match := _UNKNOWN.fullmatch(text):
+        return text + known_names(match[1], _fields(kind, match[2] or ""), FIELDS.get(match[1], ()))
+    if match := _UNKNOWN_WORD.fullmatch(text):
+        return text + known_names(match[1], _words(kind, match[2] or ""))
+    for pattern, description in PATTERN_WORDS.items():
+        text = text.replace(f"`str` matching regex {pattern!r}", description)
     return text
 
 
@@ -102,103 +102,107 @@ def _same(data: Any) -> Any:
 
 
 def _decoded(
-    decode: Callable[[Any], T], given: Any, kind: Any, read: Callable[[Any], Any], write: Callable[[Any], Any]
+    decode: Callable[[Any], T], payload: Any, kind: Any, read: Callable[[Any], Any], write: Callable[[Any], Any]
 ) -> T:
     for _ in range(MAX_RENAMED):
         try:
-            return decode(given)
+            return decode(payload)
         except UNDECODABLE as error:
-            found = _UNKNOWN.fullmatch(str(error))
-            meant = _meant(found[1], _fields(kind, found[2] or "")) if found else ""
-            if not found or not meant:
+            match = _UNKNOWN.fullmatch(str(error))
+            canonical_name = _meant(match[1], _fields(kind, match[2] or "")) if match else ""
+            if not match or not canonical_name:
                 raise Undecodable(describe_error(error, kind)) from error
-            data = read(given)
-            if not _rename(data, found[2] or "", found[1], meant):
+            data = read(payload)
+            if not _rename(data, match[2] or "", match[1], canonical_name):
                 raise Undecodable(describe_error(error, kind)) from error
-            given = write(data)
-    raise Undecodable(f"over {MAX_RENAMED} fields have other names than here")
+            payload = write(data)
+    raise Undecodable(f"too many fields use an alias (limit {MAX_RENAMED}); use the documented field names")
 
 
 def _meant(name: str, known: list[str]) -> str:
-    return next((one for one in FIELDS.get(name, ()) if one in known), "")
+    return next((candidate for candidate in FIELDS.get(name, ()) if candidate in known), "")
 
 
 def _fields(kind: Any, path: str) -> list[str]:
-    """The fields of the objects that stand at a place of a type."""
-    found = [struct for node in _at(kind, path) for struct in _structs(node)]
-    return list(dict.fromkeys(field.encode_name for struct in found for field in struct.fields))
+    """Return the field names of the objects at `path` within the type `kind`."""
+    struct_types = [struct for node in _at(kind, path) for struct in _structs(node)]
+    return list(dict.fromkeys(field.encode_name for struct in struct_types for field in struct.fields))
 
 
 def _words(kind: Any, path: str) -> list[str]:
-    """The words that may stand at a place of a type."""
-    found = [one for node in _at(kind, path) for one in _members(node)]
-    enums = [str(word.value) for one in found if isinstance(one, inspect.EnumType) for word in one.cls]
-    return enums + [str(word) for one in found if isinstance(one, inspect.LiteralType) for word in one.values]
+    """Return the enum and literal values that are valid at `path` within the type `kind`."""
+    member_types = [member for node in _at(kind, path) for member in _members(node)]
+    enums = [
+        str(value.value) for member in member_types if isinstance(member, inspect.EnumType) for value in member.cls
+    ]
+    return enums + [
+        str(value) for member in member_types if isinstance(member, inspect.LiteralType) for value in member.values
+    ]
 
 
 def _at(kind: Any, path: str) -> list[inspect.Type]:
-    """What stands at a place (in msgspec's words, without its $) of a type."""
+    """Return the types at `path` within the type `kind`. The path uses msgspec's notation without the leading $."""
     if kind is None:
         return []
-    # Several objects in one union are read by functions of their own, and msgspec would not take them together.
+    # msgspec rejects a union of several object types (these have custom decoders), so inspect each member separately.
     kinds = get_args(kind) if isinstance(kind, UnionType) else (kind,)
-    nodes: list[inspect.Type] = [inspect.type_info(one) for one in kinds]
+    nodes: list[inspect.Type] = [inspect.type_info(member) for member in kinds]
     for step in _STEP.finditer(path):
-        nodes = [below for node in nodes for below in _below(node, step[1])]
+        nodes = [child for node in nodes for child in _below(node, step[1])]
     return nodes
 
 
 def _members(node: inspect.Type) -> Iterator[inspect.Type]:
-    """A type without what is said about it, a union as its members."""
+    """Yield a type without its metadata, or each member if it is a union."""
     if isinstance(node, inspect.Metadata):
         yield from _members(node.type)
     elif isinstance(node, inspect.UnionType):
-        for one in node.types:
-            yield from _members(one)
+        for member in node.types:
+            yield from _members(member)
     else:
         yield node
 
 
 def _structs(node: inspect.Type) -> Iterator[inspect.StructType]:
-    return (one for one in _members(node) if isinstance(one, inspect.StructType))
+    return (member for member in _members(node) if isinstance(member, inspect.StructType))
 
 
 def _below(node: inspect.Type, field: str | None) -> Iterator[inspect.Type]:
-    """What stands under a field, or (None) what a list or a map holds."""
-    for one in _members(node):
+    """Yield the types of `field`, or the element types of a list or map if `field` is None."""
+    for member in _members(node):
         if field is not None:
-            if isinstance(one, inspect.StructType):
-                yield from (known.type for known in one.fields if known.encode_name == field)
-        elif isinstance(one, inspect.CollectionType):
-            yield one.item_type
-        elif isinstance(one, inspect.DictType):
-            yield one.value_type
+            if isinstance(member, inspect.StructType):
+                yield from (struct_field.type for struct_field in member.fields if struct_field.encode_name == field)
+        elif isinstance(member, inspect.CollectionType):
+            yield member.item_type
+        elif isinstance(member, inspect.DictType):
+            yield member.value_type
 
 
 def _items(data: Any) -> Iterable[Any]:
-    """What a list or a map holds; nothing of anything else, which the decoder refuses later."""
+    """Return the elements of a list or the values of a map. Other data has none, and the decoder rejects it later."""
     if isinstance(data, dict):
         return data.values()
     return data if isinstance(data, list) else ()
 
 
-def _rename(data: Any, path: str, name: str, meant: str) -> bool:
-    """Rename a field of all objects at a place of plain data; False when one of them has the other field too.
+def _rename(data: Any, path: str, name: str, canonical_name: str) -> bool:
+    """Rename the field `name` to `meant` in all objects at `path`. Return False if an object has both fields.
 
-    A board and its seats make a config.
+    `board_type` and `num_players` are combined into one config key.
     """
     objects = [data]
     for step in _STEP.finditer(path):
         if step[1] is not None:
-            objects = [one[step[1]] for one in objects if isinstance(one, dict) and step[1] in one]
+            objects = [obj[step[1]] for obj in objects if isinstance(obj, dict) and step[1] in obj]
         else:
-            objects = [below for one in objects for below in _items(one)]
-    concerned = [one for one in objects if isinstance(one, dict) and name in one]
-    if any(meant in one or (name == "num_players" and "board_type" not in one) for one in concerned):
+            objects = [child for obj in objects for child in _items(obj)]
+    affected = [obj for obj in objects if isinstance(obj, dict) and name in obj]
+    if any(canonical_name in obj or (name == "num_players" and "board_type" not in obj) for obj in affected):
         return False
-    for one in concerned:
+    for obj in affected:
         if name in ("board_type", "num_players"):
-            one[meant] = f"{one.pop('board_type')}_{one.pop('num_players', 2)}p"
+            obj[canonical_name] = f"{obj.pop('board_type')}_{obj.pop('num_players', 2)}p"
         else:
-            one[meant] = one.pop(name)
-    return bool(concerned)
+            obj[canonical_name] = obj.pop(name)
+    return bool(affected)

@@ -1,4 +1,4 @@
-"""The checks of `ringrift-node doctor`."""
+"""API types for the checks of `ringrift-node doctor`."""
 
 from __future__ import annotations
 
@@ -11,38 +11,38 @@ from statemachine.types import Id
 
 
 class DoctorRequest(Struct, frozen=True, forbid_unknown_fields=True):
-    #: a node or an SSH host; the node that receives the request when left out
+    #: A node or an SSH host. Default: the node that receives the request.
     node_id: Id | None = None
 
 
 class CheckStatus(StrEnum):
     OK = "ok"
-    #: the node works, but something deserves attention
+    #: The node works, but something needs attention.
     WARNING = "warning"
     FAILED = "failed"
-    #: the check does not apply to this machine, or depends on one that failed
+    #: The check does not apply to this machine, or depends on a check that failed.
     SKIPPED = "skipped"
 
 
 class DoctorCheck(Struct, frozen=True):
-    """One finding. A check can have several, such as one for each voter."""
+    """One finding of a diagnostic check. A check can have several findings, such as one per voter."""
 
-    #: interpreter, job, gpu, disk, filesystem, clock or voters
+    #: One of: interpreter, job, gpu, disk, filesystem, clock, voters.
     name: str
     status: CheckStatus
     detail: str
-    #: what to do; present for every warning and failure
+    #: The recommended fix. Present for every warning and failure.
     fix: str = ""
 
 
 class DoctorReport(Struct, frozen=True):
     node_id: str
-    #: true if no check failed; warnings do not count
+    #: True if no check failed. Warnings are ignored.
     healthy: bool
     checks: list[DoctorCheck]
 
     @classmethod
     def of(cls, node_id: str, checks: Iterable[DoctorCheck]) -> DoctorReport:
         """Build the report for these findings."""
-        listed = list(checks)
-        return cls(node_id, all(check.status is not CheckStatus.FAILED for check in listed), listed)
+        findings = list(checks)
+        return cls(node_id, all(check.status is not CheckStatus.FAILED for check in findings), findings)

@@ -1,4 +1,4 @@
-"""Ratings."""
+"""API types for Elo ratings."""
 
 from __future__ import annotations
 
@@ -11,26 +11,33 @@ from statemachine.query_results import Ranking
 
 
 class RankingQuery(View, frozen=True, kw_only=True):
-    config: Annotated[str, Meta(max_length=64, description="A game config; all of them when it is left out.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config. Default: all configs.")] = ""
 
 
 class GenerationsQuery(RankingQuery, frozen=True, kw_only=True):
-    champions: Annotated[bool, Meta(description="Only models that are or were champion, as they took over.")] = False
-    model: Annotated[str, Meta(max_length=64, description="Only this model, by its sha256.")] = ""
+    champions: Annotated[bool, Meta(description="Return only current and former champions, in promotion order.")] = (
+        False
+    )
+    model: Annotated[str, Meta(max_length=64, description="Return only the model with this sha256.")] = ""
     most: Annotated[
         int,
-        Meta(ge=0, le=10_000, description="Of each config; of more, the newest half, and earlier ones spread evenly."),
+        Meta(
+            ge=0,
+            le=10_000,
+            description="Maximum number of models per config. If there are more, half of the results are the newest "
+            "models and the rest are sampled evenly from earlier ones.",
+        ),
     ] = 0
 
 
 class RankingTable(Struct, frozen=True):
-    """Best first, by config. The same results give the same table on every node."""
+    """The ratings of each game config, strongest first. Every node computes the same table from the same results."""
 
     configs: dict[str, list[Ranking]]
 
 
 class Generation(Struct, frozen=True):
-    """A model's place in the history of its config: its rating as of today, and when it was made and promoted."""
+    """One model in a config's history, with its current rating and the times of its creation and promotion."""
 
     generation: int
     model: str
@@ -38,16 +45,16 @@ class Generation(Struct, frozen=True):
     elo: float
     stderr: float
     games: int
-    #: whether its rating can be compared with those of other configs and of baselines
+    #: Whether the rating is comparable with the ratings of other configs and of baselines.
     anchored: bool
     created_at_ms: int
-    #: 0: it never was champion
+    #: 0 if the model was never champion.
     promoted_at_ms: int
-    #: that its config had used by then, counted as for branches
+    #: GPU-hours that the config had used by that time, measured in the same way as for experiment branches.
     gpu_hours: float = 0
 
 
 class EloHistory(Struct, frozen=True):
-    """By config and generation, the first one first; champions alone in the order in which they became that."""
+    """The models of each config, oldest generation first. A list of only champions is in promotion order."""
 
     configs: dict[str, list[Generation]]

@@ -1,4 +1,4 @@
-"""Events, and how somebody asks for some of them: by kind, type of work, config and thing."""
+"""Event kinds, and queries that filter events by kind, work type, game config and key."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from executors.text.suggestions import similar
 from ringrift_cluster.compat import names
 from statemachine.schema.cluster import Event
 
-#: what events tell of
+#: All event kinds.
 KINDS = (
     "PeerJoined", "PeerLeft", "PeerSuspected", "PeerRecovered", "PeerDied", "PeerDrained", "PeerUndrained", "PeerHeld",
     "PeerUnheld", "PeerRemoved", "GpuDrained", "GpuUndrained", "LeaderElected", "VoterAdded", "VoterRemoved",
@@ -29,47 +29,51 @@ KINDS = (
 
 
 class EventQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    since: Annotated[int, Meta(ge=-1, le=2**62, description="Only events with a greater `seq`; -1 is from now on.")] = 0
-    last: Annotated[int, Meta(ge=0, le=2**62, description="Without `since`: begin with the last so many.")] = 0
+    since: Annotated[
+        int, Meta(ge=-1, le=2**62, description="Return only events with a greater `seq`. Use -1 for new events only.")
+    ] = 0
+    last: Annotated[int, Meta(ge=0, le=2**62, description="Start with the last N events, unless `since` is set.")] = 0
     max_age_seconds: Annotated[
-        float, Meta(ge=0, le=10**9, description="Without `since`: begin with events of the last so many seconds.")
+        float, Meta(ge=0, le=10**9, description="Start with the events of the last N seconds, unless `since` is set.")
     ] = 0.0
-    index: Annotated[int, Meta(ge=0, le=2**62, description="Only events of entries after this log index.")] = 0
+    index: Annotated[int, Meta(ge=0, le=2**62, description="Return only events after this Raft log index.")] = 0
     kinds: Annotated[
         str,
         Meta(
             max_length=1024,
-            description="Kinds or parts of their names, separated by commas; names of the former orchestrator too.",
+            description="Comma-separated event kinds or parts of their names. Legacy orchestrator names are accepted.",
         ),
     ] = ""
-    type: Annotated[str, Meta(max_length=128, description="Only events of work of this type.")] = ""
-    config: Annotated[str, Meta(max_length=64, description="Only events of this game config.")] = ""
-    key: Annotated[str, Meta(max_length=160, description="Only events of this thing.")] = ""
-    limit: Annotated[int, Meta(ge=1, le=1_000_000, description="End after so many events.")] = 1_000_000
-    follow: Annotated[bool, Meta(description="Go on with what happens next (server-sent events always do).")] = False
+    type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
+    key: Annotated[str, Meta(max_length=160, description="Filter by the ID of the event's subject.")] = ""
+    limit: Annotated[int, Meta(ge=1, le=1_000_000, description="Maximum number of events to return.")] = 1_000_000
+    follow: Annotated[bool, Meta(description="Keep streaming new events. Always on for server-sent events.")] = False
     wait: Annotated[
-        float, Meta(ge=0, le=3600, description="Seconds to wait for a first event; how long to follow at most.")
+        float, Meta(ge=0, le=3600, description="Seconds to wait for the first event, or maximum seconds to follow.")
     ] = 0.0
 
 
 class Choice:
-    """The events that a query asks for. Raises ValueError for a kind that does not exist."""
+    """A predicate that selects the events matching a query. Raises ValueError for an unknown event kind."""
 
     def __init__(self, query: EventQuery) -> None:
         self._query = query
-        asked = filter(None, map(str.strip, query.kinds.split(",")))
-        self._kinds = frozenset(pair for name in asked for pair in _kinds_of(name).items())
-        #: whether it looks at the type or config of work
+        kind_names = filter(None, map(str.strip, query.kinds.split(",")))
+        self._kinds = frozenset(pair for name in kind_names for pair in _kinds_of(name).items())
+        #: Whether the filter depends on an event's work type or game config.
         self.needs_subject = bool(query.type or query.config or any(work_type for _, work_type in self._kinds))
 
     def __call__(self, event: Event) -> bool:
-        query, told = self._query, event.detail.get
+        query, get_detail = self._query, event.detail.get
         return (
             event.index > query.index
-            and (not self._kinds or not self._kinds.isdisjoint({(event.kind, ""), (event.kind, told("type", ""))}))
+            and (
+                not self._kinds or not self._kinds.isdisjoint({(event.kind, ""), (event.kind, get_detail("type", ""))})
+            )
             and query.key in ("", event.key)
-            and query.type in ("", told("type"))
-            and query.config in ("", told("config"))
+            and query.type in ("", get_detail("type"))
+            and query.config in ("", get_detail("config"))
         )
 
 
@@ -82,11 +86,11 @@ _BY_NAME = {_plain(name): kinds for name, kinds in _ALL.items()}
 
 
 def _kinds_of(name: str) -> Mapping[str, str]:
-    """What a name or a part of one stands for, in any case and with or without underscores."""
-    plain = _plain(name)
-    found = _BY_NAME.get(plain) or {kind: "" for kind in KINDS if plain and plain in kind.lower()}
-    if not found:
-        near = similar(name, _ALL, 1, least=0.9) or similar(name, _ALL, 3)
-        said = f"is {' or '.join(near)} meant?" if near else f"the kinds are {', '.join(KINDS)}"
-        raise ValueError(f"no event is called {name!r}; {said}")
-    return found
+    """Return the event kinds that a full or partial name matches, ignoring case and underscores."""
+    normalized = _plain(name)
+    kinds = _BY_NAME.get(normalized) or {kind: "" for kind in KINDS if normalized and normalized in kind.lower()}
+    if not kinds:
+        suggestions = similar(name, _ALL, 1, least=0.9) or similar(name, _ALL, 3)
+        hint = f"did you mean {' or '.join(suggestions)}?" if suggestions else f"valid kinds: {', '.join(KINDS)}"
+        raise ValueError(f"unknown event kind {name!r}; {hint}")
+    return kinds

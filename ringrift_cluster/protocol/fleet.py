@@ -1,4 +1,4 @@
-"""Machines of the fleet."""
+"""API types for the machine inventory and autoscaling."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from statemachine.types import Id, Natural, Short
 
 
 class MachineView(Struct, frozen=True):
-    """A machine as the log has it, and the node that is up there."""
+    """A machine in the inventory, and the node that runs on it."""
 
     name: str
     machine: Machine
     version: int
-    #: empty while no node is known there
+    #: Empty if no node is known on this machine.
     node_id: str
-    #: up, suspect, dead or left; `up, drained` while it takes no work; `no node`; `not expected` where none should be;
-    #: `being rented` and `being given back` without a node
+    #: The node's status (up, suspect, dead or left), or `up, drained` if it accepts no jobs. A machine without a node
+    #: is `no node`, `not expected` (it should not have one), `being rented` or `being given back`.
     state: str
     release: str
     votes: bool
@@ -27,28 +27,28 @@ class MachineView(Struct, frozen=True):
 
 class Fleet(Struct, frozen=True):
     machines: list[MachineView]
-    #: nodes of the cluster that stand for no machine
+    #: Nodes that match no machine in the inventory.
     unknown: list[str]
-    #: rented machines under this cluster's names that are not in the log
+    #: Cloud machines that are named as belonging to this cluster but are not in the inventory.
     unknown_machines: list[str] = []
 
 
 class MachineChange(Struct, frozen=True, forbid_unknown_fields=True):
-    """A machine's new value; null removes it."""
+    """A change to one inventory entry. A null `machine` removes the entry."""
 
     name: Id
     machine: Machine | None
-    #: it is changed only if it still has this version; 0: there is none yet
+    #: The change applies only if the entry still has this version. 0 means that the entry must not exist.
     expected_version: Natural
 
 
 class ChangedMachine(Struct, frozen=True):
-    """One difference between a file and the log."""
+    """One difference between an inventory file and the cluster's inventory."""
 
     change: MachineChange
-    #: added, changed or removed
+    #: One of: added, changed, removed.
     kind: str
-    #: what it was and what it is, by field
+    #: The old and new value of each changed field.
     fields: dict[str, tuple[str, str]] = {}
 
 
@@ -58,26 +58,26 @@ class MachineChanges(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Offered(Struct, frozen=True):
-    """A kind of machine, and what it costs in an hour."""
+    """A machine type and its price in cents per hour."""
 
     type: str
     cents: int
 
 
 class Recommendations(Struct, frozen=True):
-    """What autoscaling would do now, and why."""
+    """The actions that the autoscaler would take now, and the reasons for them."""
 
     rent: list[Offered]
-    #: machine to the reason for which it would be given back
+    #: The machines to terminate, each with the reason.
     end: dict[str, str]
-    #: nodes that take work, machines on their way, items that wait for a node
+    #: The numbers of schedulable nodes, starting machines and pending work items.
     nodes: int
     coming: int
     waiting: int
     because: str
-    #: all of it in one sentence: what is done or would be, why, and what stands in the way
+    #: A one-sentence summary of the actual or proposed action, its reason and anything that blocks it.
     does: str = ""
-    #: what rented machines cost at present, and have cost
+    #: The current and past cost of the cloud machines.
     cents_an_hour: int = 0
     cents_in_24_hours: int = 0
     cents_in_30_days: int = 0

@@ -1,4 +1,4 @@
-"""Frames of a byte stream: four bytes with the length, most significant first, and the payload."""
+"""Length-prefixed framing for byte streams. A frame is a 4-byte big-endian length followed by the payload."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ _LENGTH = Struct(">I")
 
 
 class BrokenFrame(msgspec.DecodeError):
-    """The other end sent something that is not a frame; the text says why."""
+    """The data is not a valid frame. The message gives the reason."""
 
 
 def encode_frame(payload: bytes, max_bytes: int) -> bytes:
-    """One frame. Raises BrokenFrame when the payload is too long."""
+    """Encode one frame. Raises BrokenFrame if the payload exceeds `max_bytes`."""
     _check(len(payload), max_bytes)
     return _LENGTH.pack(len(payload)) + payload
 
 
 class FrameDecoder:
-    """Cuts a stream into the payloads of its frames. It holds one unfinished frame at most."""
+    """Splits a byte stream into frame payloads. It buffers at most one incomplete frame."""
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -28,11 +28,11 @@ class FrameDecoder:
 
     @property
     def unfinished(self) -> bool:
-        """Whether a frame has begun and is not complete."""
+        """Whether an incomplete frame is buffered."""
         return bool(self._buffer)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payloads that are complete with this data. Raises BrokenFrame."""
+        """Append `data` and return the payloads of all frames that are now complete. Raises BrokenFrame."""
         self._buffer += data
         payloads: list[bytes] = []
         start = 0
@@ -40,15 +40,15 @@ class FrameDecoder:
             while len(buffer) - start >= _LENGTH.size:
                 (length,) = _LENGTH.unpack_from(buffer, start)
                 _check(length, self._max_bytes)
-                begin = start + _LENGTH.size
-                if len(buffer) < begin + length:
+                payload_start = start + _LENGTH.size
+                if len(buffer) < payload_start + length:
                     break
-                payloads.append(bytes(buffer[begin : begin + length]))
-                start = begin + length
+                payloads.append(bytes(buffer[payload_start : payload_start + length]))
+                start = payload_start + length
         del self._buffer[:start]
         return payloads
 
 
 def _check(length: int, max_bytes: int) -> None:
     if length > max_bytes:
-        raise BrokenFrame(f"a frame of {length} bytes is over {max_bytes}")
+        raise BrokenFrame(f"a frame of {length} bytes exceeds the limit of {max_bytes} bytes")

@@ -1,4 +1,4 @@
-"""Games that were played: the files that have them, and the positions of one. Games that people play against models."""
+"""API types for viewing recorded games and for playing interactive games against models."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class GamesFilter(Cursor, frozen=True, kw_only=True):
 
 
 class GamesFile(Struct, frozen=True):
-    """A kept file of games. `model` played them, as people call it; empty where nobody knows."""
+    """A stored games file. `model` identifies the model that played the games, and is empty if that is unknown."""
 
     file: str
     config: str
@@ -33,11 +33,11 @@ class GamesFiles(Struct, frozen=True):
 
 
 class GameQuery(View, frozen=True, kw_only=True):
-    number: Annotated[int, Meta(ge=1, le=10**9, description="Which game of the file, from 1.")] = 1
+    number: Annotated[int, Meta(ge=1, le=10**9, description="The number of the game in the file, starting at 1.")] = 1
 
 
 class ShownGame(Struct, frozen=True):
-    """One game, position by position; `result` is how it ended, in words."""
+    """One recorded game as a sequence of positions. `result` describes the outcome in words."""
 
     file: str
     number: int
@@ -46,29 +46,29 @@ class ShownGame(Struct, frozen=True):
 
 
 class Playing(Struct, frozen=True, forbid_unknown_fields=True):
-    """A game against a model as far as it has come; all other players are the model.
+    """An interactive game against a model, with all moves so far. The model plays for every other player.
 
-    Nodes keep nothing of it: a move is taken back by leaving it out.
+    Nodes store no game state. To undo a move, omit it from the next request.
     """
 
-    #: champion, g12, or the first digits of its sha256
+    #: `champion`, a generation such as `g12`, or a prefix of the model's sha256.
     model: Short = "champion"
     config: Short = ""
     moves: Annotated[tuple[Move, ...], Meta(max_length=MAX_MOVES)] = ()
-    #: which player the person is, from 1
+    #: The human's player number, starting at 1.
     player: Annotated[int, Meta(ge=1, le=9)] = 1
 
 
 class Played(Struct, frozen=True):
-    """The position after the given moves, and those after each move of the model.
+    """The position after the submitted moves, followed by the position after each of the model's replies.
 
-    The last one has the `moves` to choose from. Those beside `result` are all of the game, which is over when that says
-    how.
+    The `moves` of the last position are the legal moves. The top-level `moves` is the history of the whole game.
+    `result` is set when the game is over.
     """
 
     model: str
     config: str
-    #: what people call the model
+    #: The short display name of the model.
     name: str
     moves: list[str]
     result: str

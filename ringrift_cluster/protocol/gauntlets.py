@@ -1,4 +1,4 @@
-"""Gauntlets: tests of a model against the champion or another opponent."""
+"""API types for gauntlets: gating matches of a model against the champion or another opponent."""
 
 from __future__ import annotations
 
@@ -14,42 +14,43 @@ from statemachine.types import GauntletId, Id
 
 
 class Thoroughness(StrEnum):
-    """How many games a test by hand plays, and with that how small a difference it can tell with the default bounds."""
+    """The number of games in a manually started gauntlet. More games detect smaller Elo differences."""
 
-    #: 20 games: 16 points are accepted (240 Elo stronger), 4 rejected
+    #: 20 games. With the default bounds, 16 points accept the model (240 Elo stronger) and 4 reject it.
     QUICK = "quick"
-    #: 50 games: 35 points are accepted (150 Elo stronger), 20 rejected
+    #: 50 games. With the default bounds, 35 points accept the model (150 Elo stronger) and 20 reject it.
     STANDARD = "standard"
-    #: 100 games: 62 points are accepted (85 Elo stronger), 47 rejected
+    #: 100 games. With the default bounds, 62 points accept the model (85 Elo stronger) and 47 reject it.
     THOROUGH = "thorough"
 
 
 class GauntletRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What is left out comes from the config's gate: the newest candidate, the champion, the bounds."""
+    """A request to start a gauntlet. Defaults: the newest candidate, the champion and the config's gate bounds."""
 
     config: Id
     gauntlet_id: GauntletId | None = None
     mode: Thoroughness = Thoroughness.STANDARD
     model: ModelName | None = None
-    #: a player as in tournaments: `g12`, `g12@gumbel-mcts:64`, "<sha256>@<harness>", or a baseline such as "random"
+    #: A player name as in a tournament: `g12`, `g12@gumbel-mcts:64`, `<sha256>@<harness>` or a baseline such as
+    #: `random`.
     opponent: Id | None = None
-    #: instead of the mode's cap
+    #: Overrides the maximum number of games that `mode` sets.
     cap_games: Annotated[int, Meta(ge=2, le=10**6)] | None = None
-    #: kept in an event
+    #: Recorded in the event.
     reason: Annotated[str, Meta(max_length=160)] = ""
 
 
 class GauntletFilter(PlanFilter, frozen=True, kw_only=True):
     status: Annotated[
-        str, Meta(max_length=16, description="running, accepted, rejected, inconclusive or abandoned.")
+        str,
+        Meta(max_length=16, description="Filter by status: running, accepted, rejected, inconclusive or abandoned."),
     ] = ""
 
 
 class Statistic(Struct, frozen=True):
-    """Where a sequential test stands: `llr` accepts the candidate at `upper` and rejects it at `lower`.
+    """The state of an SPRT. The log-likelihood ratio `llr` accepts the candidate at `upper` and rejects it at `lower`.
 
-    `elo` is how much stronger the candidate was in these games; the interval `elo_low` to `elo_high` holds the true
-    difference in 95 of 100 cases.
+    `elo` is the candidate's Elo advantage in these games, and `elo_low` to `elo_high` is its 95 % confidence interval.
     """
 
     llr: float
@@ -63,7 +64,7 @@ class Statistic(Struct, frozen=True):
 class GauntletList(Struct, frozen=True):
     gauntlets: list[Gauntlet]
     next: str
-    #: gauntlet to the statistic of its test
+    #: The SPRT state of each gauntlet, by gauntlet ID.
     readings: dict[str, Statistic] = {}
-    #: the sha256 of each model in them to what people call it, such as `g12`
+    #: The short display name, such as `g12`, of each model in these gauntlets, by sha256.
     names: dict[str, str] = {}

@@ -1,4 +1,4 @@
-"""Figures over time."""
+"""API types for the time series of metrics."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 from statemachine.query_results import Alarm
 
 WEEK_S = 7 * 86_400
-#: the series that are given when none is named
+#: The series that are returned by default.
 MAIN = ("games_per_hour", "gpus_busy", "jobs", "pending", "peers_alive")
 
 
@@ -18,27 +18,34 @@ class HistoryQuery(
 ):
     series: Annotated[
         str,
-        Meta(min_length=1, max_length=2048, description="Names, separated by commas; `elo/*` is all of these."),
+        Meta(
+            min_length=1, max_length=2048, description="Comma-separated series names. `elo/*` selects all Elo series."
+        ),
     ] = ",".join(MAIN)
     begin: Annotated[
-        int, Meta(ge=-WEEK_S, le=2**40, description="Seconds since 1970; below 0: so many seconds ago.")
+        int, Meta(ge=-WEEK_S, le=2**40, description="Start time in Unix seconds. Negative values are relative to now.")
     ] = -86_400
-    end: Annotated[int, Meta(ge=-WEEK_S, le=2**40, description="The same; 0 is now.")] = 0
+    end: Annotated[int, Meta(ge=-WEEK_S, le=2**40, description="End time, in the same form as `from`. 0 is now.")] = 0
     step: Annotated[
         int,
         Meta(
-            ge=0, le=WEEK_S, description="Seconds of which a value is the mean; 0: as many as make 200 values or fewer."
+            ge=0,
+            le=WEEK_S,
+            description="Seconds averaged into each value. 0 selects a step that yields at most 200 values.",
         ),
     ] = 0
 
 
 class History(Struct, frozen=True, rename={"begin": "from"}):
-    """Value N of a series is the mean of `step` seconds, which begin N steps after `from`; null: nothing was noted."""
+    """Time series of metrics. Value N is the mean over `step` seconds, starting N steps after `from`.
+
+    A null value means that no sample was recorded.
+    """
 
     begin: int
     step: int
     series: dict[str, list[float | None]]
-    #: what the last hours lead to when they go on; on voters these are among the alarms of `/status` too
+    #: Alerts predicted from the trend of the last hours. Voters also list them in the `alarms` of `/status`.
     warnings: tuple[Alarm, ...] = ()
-    #: by the series of a rate: how many games were counted from begin to end; left out where one of these was not noted
+    #: The total number of games in the period, by rate series. Omitted if the start or the end has no sample.
     counts: dict[str, int] = {}

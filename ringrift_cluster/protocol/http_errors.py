@@ -1,4 +1,4 @@
-"""Errors of httpx in words, and whether the request was sent."""
+"""Formats httpx errors, and identifies the errors that mean that a request was not sent."""
 
 from __future__ import annotations
 
@@ -6,30 +6,30 @@ import os
 
 import httpx
 
-#: errors after which the request certainly did not arrive
+#: Errors that guarantee that the request did not reach the server.
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.UnsupportedProtocol)
 
 
 def text_of(error: Exception) -> str:
-    """The text of an error, without any secret."""
+    """Return the message of an error, without revealing any secret."""
     if isinstance(error, httpx.LocalProtocolError):
-        # Its text quotes the header that cannot be sent, which may be the one with the token.
-        return "the request has a header that cannot be sent"
+        # The original message quotes the invalid header, which may contain the token.
+        return "the request has an invalid header and cannot be sent"
     return str(error) or type(error).__name__
 
 
 def describe_error(error: Exception) -> str:
-    """What went wrong with a request, where, and what to do if that is known."""
-    said = text_of(error)
-    if "CERTIFICATE_VERIFY_FAILED" in said:
-        said = f"its certificate is not trusted here, --tls-ca names the cluster's ca.crt: {said}"
+    """Return a message for a failed request, with the address, the cause and, if known, the fix."""
+    message = text_of(error)
+    if "CERTIFICATE_VERIFY_FAILED" in message:
+        message = f"the server's certificate is not trusted; pass the cluster's ca.crt with --tls-ca: {message}"
     elif isinstance(error, httpx.ConnectError):
-        said = _system_error(error) or said
-    return f"{_address_of(error)}{said}"
+        message = _system_error(error) or message
+    return f"{_address_of(error)}{message}"
 
 
 def _address_of(error: Exception) -> str:
-    """The address that a failed request went to, and a colon; empty where it is not known."""
+    """Return the address of a failed request followed by a colon, or an empty string if it is unknown."""
     try:
         url = error.request.url if isinstance(error, httpx.RequestError) else None
     except RuntimeError:
@@ -38,7 +38,7 @@ def _address_of(error: Exception) -> str:
 
 
 def _system_error(error: BaseException) -> str:
-    """What the system said when the connection could not be made; httpx tells only that it could not."""
+    """Return the operating system's error message for a failed connection, which httpx omits from its own message."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, OSError) and cause.errno is not None and cause.errno > 0:

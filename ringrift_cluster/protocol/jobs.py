@@ -1,4 +1,4 @@
-"""Jobs: the attempts of work items."""
+"""API types for jobs. A job is one execution of a work item."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from statemachine.types import Id, Natural, Short
 
 
 class Start(Struct, frozen=True, forbid_unknown_fields=True):
-    """The attempt's process is being made (`starting`) or runs (`running`)."""
+    """A report that a job's process is being launched (`starting`) or is running (`running`)."""
 
     job: Id
     fence: Natural
@@ -23,14 +23,14 @@ class Start(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class JobFilter(Cursor, frozen=True, kw_only=True):
-    ended: Annotated[bool, Meta(description="Also page through jobs that are over.")] = False
-    peer: Annotated[str, Meta(max_length=128, description="Only jobs of this node.")] = ""
-    work_type: Annotated[str, Meta(max_length=128, description="Only jobs of this type.")] = ""
-    config: Annotated[str, Meta(max_length=64, description="Only jobs of this game config.")] = ""
+    ended: Annotated[bool, Meta(description="Include finished jobs, which are paginated.")] = False
+    peer: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
+    work_type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
 
 
 class JobList(Struct, frozen=True):
-    """`active_jobs` are live; `ended_jobs` is filled when asked for, newest first, and `next` then leads on there."""
+    """The active jobs and, if requested, a page of finished jobs, newest first. `next` paginates `ended_jobs`."""
 
     active_jobs: list[Job]
     active_total: int
@@ -44,14 +44,14 @@ class JobView(Struct, frozen=True):
 
 
 class LossQuery(Struct, frozen=True, forbid_unknown_fields=True):
-    most: Annotated[int, Meta(ge=2, le=2000, description="How many values of each loss at most, evenly chosen.")] = 300
+    most: Annotated[int, Meta(ge=2, le=2000, description="Maximum number of evenly sampled points per loss.")] = 300
 
 
 class JobLosses(Struct, frozen=True):
-    """The losses that a training has reported so far, by name. `run` is what people call it, such as g12."""
+    """The loss curves that a training job has reported so far, by name. `run` is its display name, such as g12."""
 
     config: str
     run: str
-    #: when the first report came, by the clock of its node
+    #: The time of the first report, on the clock of the job's node.
     began_at_ms: int
     losses: dict[str, Curve]

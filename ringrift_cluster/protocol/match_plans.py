@@ -1,4 +1,4 @@
-"""What tournaments and tests of two players have in common."""
+"""API types shared by tournaments and A/B tests."""
 
 from __future__ import annotations
 
@@ -13,27 +13,29 @@ PlanReason = Annotated[str, Meta(max_length=200)]
 
 
 class NewPlan(OfConfig, frozen=True, kw_only=True):
-    """What is played, and how urgent it is."""
+    """The game config and the priority of a new tournament or A/B test."""
 
-    #: of its evaluations; left out: a little below that of the tests that decide promotions
+    #: The priority of the evaluation jobs. Default: slightly below the priority of gating matches.
     priority: Priority | None = None
     description: Text = ""
 
 
 class PlanFilter(Cursor, frozen=True, kw_only=True):
-    config: Annotated[str, Meta(max_length=64, description="Only those of this game config.")] = ""
-    status: Annotated[str, Meta(max_length=16, description="running, completed, cancelled or abandoned.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
+    status: Annotated[
+        str, Meta(max_length=16, description="Filter by status: running, completed, cancelled or abandoned.")
+    ] = ""
 
 
 class Games(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Games that were played elsewhere: how many each won, or who won one game."""
+    """The results of externally played games: either the win and draw counts, or the winner of a single game."""
 
-    #: the same games again under the same id count once
+    #: Reports with the same ID are recorded only once.
     game_id: Id
     wins_a: Count = 0
     wins_b: Count = 0
     draws: Count = 0
-    #: of one game, instead of the numbers; `draw` for none
+    #: The winner of a single game, or `draw`. Use it instead of the counts.
     winner: Annotated[str, Meta(max_length=128)] = ""
-    #: who reports it
+    #: The worker that reports the games.
     worker_id: Annotated[str, Meta(max_length=128)] = ""

@@ -1,4 +1,4 @@
-"""Matches: the results that ratings rest on, and how those of nodes compare."""
+"""API types for the match results on which ratings are based, and for comparing the results of different nodes."""
 
 from __future__ import annotations
 
@@ -13,33 +13,34 @@ from statemachine.types import Id, Short
 
 
 class NodeResults(Struct, frozen=True):
-    """Each node against the others, the least likely first, and evaluations that another node repeated."""
+    """A comparison of each node's results with the others', most anomalous first, and the audited evaluations.
+
+    An audit repeats an evaluation on another node.
+    """
 
     nodes: list[Deviation]
     audits: list[Repeated]
 
 
 class NodeVoiding(Requested, frozen=True, kw_only=True):
-    """Which matches of a node count no more."""
+    """A request to exclude a node's matches from the ratings."""
 
     node_id: Id
     reason: Annotated[str, Meta(min_length=1, max_length=256)]
-    #: only those that were counted within this time; 0 is all of them
+    #: Void only the matches recorded within this many seconds. 0 voids all of them.
     max_age_seconds: Seconds = 0
 
 
 class MatchFilter(Cursor, frozen=True, kw_only=True):
-    config: Annotated[str, Meta(max_length=64, description="Only matches of this game config.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
     player: Annotated[
         str,
-        Meta(
-            max_length=128, description="Only matches of this baseline or model; the beginning of its sha256 will do."
-        ),
+        Meta(max_length=128, description="Filter by player: a baseline, or a model's sha256 or a prefix of it."),
     ] = ""
 
 
 class MatchList(Struct, frozen=True):
-    """Matches with their results. One that is void says why, and counts nowhere."""
+    """A page of matches with their results. A voided match includes the reason and is excluded from all statistics."""
 
     matches: list[Match]
     next: str

@@ -1,4 +1,4 @@
-"""Models, and who is champion."""
+"""API types for models and champions."""
 
 from __future__ import annotations
 
@@ -13,26 +13,30 @@ from statemachine.types import Digest, Id, Short
 
 
 class ModelFilter(Cursor, frozen=True, kw_only=True):
-    config: Annotated[str, Meta(max_length=64, description="Only models of this game config.")] = ""
-    status: Annotated[str, Meta(max_length=16, description="candidate, champion, former or rejected.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
+    status: Annotated[
+        str, Meta(max_length=16, description="Filter by status: candidate, champion, former or rejected.")
+    ] = ""
 
 
 class ModelList(Struct, frozen=True):
     models: list[Model]
-    #: config to digest
+    #: The digest of each game config's champion.
     champions: dict[str, str]
     next: str
 
 
 class ModelQuery(View, frozen=True, kw_only=True):
     config: Annotated[
-        str, Meta(max_length=64, description="Its game config, where several have a model so called.")
+        str, Meta(max_length=64, description="The model's game config. Required if the model name is ambiguous.")
     ] = ""
 
 
 class Opponent(Struct, frozen=True):
-    """All games of a model against one player: `elo` is how much stronger the model was, and the true difference is
-    between `elo_low` and `elo_high` in 95 of 100 cases."""
+    """A model's combined results against one player.
+
+    `elo` is the model's Elo advantage, and `elo_low` to `elo_high` is its 95 % confidence interval.
+    """
 
     player: str
     won: int
@@ -44,66 +48,66 @@ class Opponent(Struct, frozen=True):
 
 
 class ModelView(Struct, frozen=True):
-    """A model, the gauntlets it was the candidate of, and where it comes from."""
+    """A model, the gauntlets in which it was the candidate, and its provenance."""
 
     model: Model
     gauntlets: list[Gauntlet]
-    #: null where nothing is known any more, and for a model from elsewhere
+    #: Null if the provenance is no longer retained, or if the model was imported.
     derivation: Derivation | None = None
-    #: what people call the models that are named here, by their digests
+    #: The short display names of the models in this response, by digest.
     names: dict[str, str] = {}
-    #: what keeps it from being made again; empty: nothing does
+    #: Why the model cannot be reproduced. Empty if it can.
     missing: str = ""
-    #: whom it met, most games first; of many only the first
+    #: The model's opponents, sorted by number of games, highest first. A long list is truncated.
     opponents: list[Opponent] = []
 
 
-#: a model as people call it: `champion`, `g12`, or its sha256, of which 6 digits will do
+#: A model name: `champion`, a generation such as `g12`, or at least 6 leading digits of a sha256.
 ModelName = Annotated[str, Meta(min_length=1, max_length=64)]
 
 
 class Promotion(Requested, frozen=True, kw_only=True):
-    """`model` is a candidate, or a rejected model; `previous` guards against a champion that has changed meanwhile."""
+    """A request to promote a candidate or rejected model. `previous` guards against a concurrent change of champion."""
 
     config: Id
     model: ModelName
     reason: Short
-    #: the present champion, as the caller saw it; looked up when left out
+    #: The champion that the caller expects to replace. Default: the current champion.
     previous: Digest | None = None
 
 
 class Rollback(Promotion, frozen=True, kw_only=True):
-    """`model` is a former champion; `previous` guards against a champion that has changed meanwhile."""
+    """A request to restore the former champion `model`. `previous` guards against a concurrent change of champion."""
 
 
 class Keeping(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Whether a model is kept, with the games, the parent and the version that making it again needs."""
+    """A request to pin or unpin a model, along with the games, parent model and code version needed to reproduce it."""
 
     model: ModelName
-    #: needed where several configs have a model so called
+    #: Required if the model name exists in several configs.
     config: Annotated[str, Meta(max_length=64)] = ""
     keep: bool = True
-    #: kept in the event
+    #: Recorded in the event.
     reason: Short = ""
 
 
 class Remaking(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A model whose training runs again."""
+    """A request to reproduce a model by running its training job again."""
 
     model: ModelName
-    #: needed where several configs have a model so called
+    #: Required if the model name exists in several configs.
     config: Annotated[str, Meta(max_length=64)] = ""
-    #: the id of the new item; one is made when it is left out
+    #: The ID of the new work item. Default: a generated ID.
     work_id: Id | None = None
-    #: the new model is tested like every other candidate; otherwise it is only a file
+    #: If true, the new model is evaluated like any other candidate. Otherwise it is only stored as an artifact.
     candidate: bool = False
 
 
 class Remade(Struct, frozen=True):
-    """The item that makes a model again."""
+    """The work item that reproduces a model."""
 
     work_id: str
     status: str
-    #: what is not as it was then
+    #: Differences from the conditions of the original training job.
     notes: list[str]
     index: int

@@ -1,4 +1,4 @@
-"""Orphans: stored files of another cluster that this cluster does not list."""
+"""API types for orphans: stored files that belong to another cluster and are not registered in this one."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from executors.storage.metadata import Orphan
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.types import Digest, Id
 
-#: files per request
+#: Maximum number of files per request.
 PAGE_FILES = 200
 
 
 class OrphanQuery(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     holder: Annotated[str, Meta(max_length=128, description="A bucket, as `store:...`. Default: this node.")] = ""
-    after: Annotated[str, Meta(max_length=64, description="`next` of the previous response.")] = ""
+    after: Annotated[str, Meta(max_length=64, description="The `next` value of the previous response.")] = ""
 
 
 class OrphanPage(Struct, frozen=True):
-    """A page of the orphans of one holder, ordered by digest."""
+    """A page of the orphaned files on one node or bucket, ordered by digest."""
 
-    #: false if the node has not examined this holder yet, or another node audits the bucket
+    #: False if the node has not scanned this location yet, or if another node audits the bucket.
     examined: bool
     orphans: list[Orphan] = []
     next: str = ""
-    #: the other cluster that owns the bucket, if any
+    #: The other cluster that owns the bucket, if any.
     other_owner: str = ""
 
 
@@ -35,19 +35,19 @@ class OrphanRegistration(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class OrphanPurge(Struct, frozen=True, forbid_unknown_fields=True):
-    #: this node, or the bucket that it audits
+    #: This node, or a bucket that this node audits.
     holder: Id
     digests: Annotated[list[Digest], Meta(min_length=1, max_length=PAGE_FILES)]
 
 
 class PurgedOrphans(Struct, frozen=True):
-    """The files that were deleted. Requested files that are not orphans are left out."""
+    """The files that were deleted. Requested files that are not orphans are omitted."""
 
     digests: list[str]
 
 
 class BucketClaim(Struct, frozen=True, forbid_unknown_fields=True):
-    #: the bucket, as `store:...`
+    #: The bucket, as `store:...`.
     holder: Id
 
 

@@ -1,4 +1,4 @@
-"""Nodes and their GPUs."""
+"""API types for nodes and their GPUs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from statemachine.types import Gpu, Id, Short
 
 
 class PeerFilter(Cursor, frozen=True, kw_only=True):
-    status: Annotated[str, Meta(max_length=16, description="alive, suspect or dead.")] = ""
+    status: Annotated[str, Meta(max_length=16, description="Filter by status: alive, suspect or dead.")] = ""
 
 
 class PeerList(Struct, frozen=True):
@@ -26,37 +26,37 @@ class PeerList(Struct, frozen=True):
 
 
 class PeerView(Struct, frozen=True):
-    """A node, the jobs it holds, and why it gets no more. Nodes of older releases do not say why."""
+    """A node, its jobs, and the reason that it receives no more jobs. Older releases do not report the reason."""
 
     peer: Peer
     jobs: list[Job]
     why: Why | None = None
-    #: files that would be lost with this node; null from releases before 0.4.0
+    #: Artifacts whose only replica is on this node. Null in responses from releases before 0.4.0.
     last_copies: LastCopies | None = None
 
 
 class GpuView(Struct, frozen=True):
-    """One GPU (or MIG instance) of a node, and what the cluster has on it."""
+    """One GPU or MIG instance of a node, and the jobs that run on it."""
 
     node_id: str
     node_status: str
     gpu: Gpu
     jobs: list[str]
-    #: why it is out of placement; empty when it is not
+    #: Why the GPU is drained. Empty if it is not drained.
     drained: str = ""
-    #: how long it stays out; 0 is until it is put back
+    #: How long the GPU stays drained. 0 means until it is undrained.
     drained_for_ms: int = 0
 
 
 class GpuList(Struct, frozen=True):
     gpus: list[GpuView]
     total: int
-    #: healthy, not drained, on a node that is alive and takes work
+    #: Number of GPUs that are healthy, not drained, and on a live, schedulable node.
     offered: int
 
 
 class GpuUse(Struct, frozen=True):
-    """What is taken of the memory of one GPU: by jobs of the cluster, where that is known, and by others."""
+    """The memory usage of one GPU, split between the cluster's jobs (where known) and other processes."""
 
     gpu: str
     name: str
@@ -71,15 +71,15 @@ class GpuUses(Struct, frozen=True):
 
 
 class OfNode(View, frozen=True, kw_only=True):
-    node_id: Annotated[str, Meta(max_length=128, description="Only this node's.")] = ""
+    node_id: Annotated[str, Meta(max_length=128, description="Filter by node.")] = ""
 
 
 class DrainedGpu(Requested, frozen=True, kw_only=True):
     node_id: Id
-    #: its UUID
+    #: The UUID of the GPU.
     gpu: Id
     reason: Short = ""
-    #: it comes back by itself then; 0 is until it is put back
+    #: The GPU is undrained automatically after this time. 0 keeps it drained until it is undrained manually.
     for_seconds: Annotated[float, Meta(ge=0, le=10**9)] = 0
 
 
@@ -89,15 +89,15 @@ class UndrainedGpu(Requested, frozen=True, kw_only=True):
 
 
 class Drain(Requested, frozen=True, kw_only=True):
-    #: this node when left out
+    #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
-    #: jobs that still run then are stopped; 0 lets them finish
+    #: Jobs that are still running at the deadline are stopped. 0 lets them finish.
     deadline_seconds: Annotated[float, Meta(ge=0, le=10**7)] = 0
 
 
 class Undrain(Requested, frozen=True, kw_only=True):
-    #: this node when left out
+    #: Default: the node that receives the request.
     node_id: Id | None = None
     reason: Short = ""
 
@@ -110,7 +110,7 @@ class Removal(Requested, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Taken(Struct, frozen=True):
-    """The heartbeat was applied at this index; the leases it renews count from when it was sent."""
+    """Acknowledges a heartbeat, which was applied at `index`. Renewed leases run from the time that it was sent."""
 
     peer: str
     index: int

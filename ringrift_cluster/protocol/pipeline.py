@@ -1,4 +1,4 @@
-"""The stages of the loop, and what each does or waits for."""
+"""API types for the status of each stage of the training pipeline."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from msgspec import Struct
 
 
 class StageView(Struct, frozen=True):
-    """One stage of a config: selfplay, a step such as export, training, evaluation."""
+    """One pipeline stage of a game config: self-play, a preprocessing stage such as export, training or evaluation."""
 
     stage: str
     running: int
     pending: int
-    #: a sentence: what it does, or why it does nothing
+    #: A human-readable description of what the stage is doing, or why it is idle.
     state: str
 
 

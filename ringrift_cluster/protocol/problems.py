@@ -1,7 +1,7 @@
-"""Every error that nodes answer with: its code, status and title, and the problem document (RFC 9457) that tells it.
+"""The API's errors: their codes, HTTP statuses and titles, and the problem document (RFC 9457) that reports them.
 
-The codes are those of the state machine (`statemachine.errors.Code`), one for each `ReplicaError`, and the few that
-only HTTP knows.
+The codes consist of the state machine's codes (`statemachine.errors.Code`), one code per `ReplicaError`, and the
+HTTP-specific codes.
 """
 
 from __future__ import annotations
@@ -20,67 +20,67 @@ MEDIA_TYPE = "application/problem+json"
 
 @dataclass(frozen=True, slots=True)
 class ErrorKind:
-    """How one code is answered."""
+    """The HTTP status, title and retry behavior of one error code."""
 
     status: int
     title: str
     retry_after_s: int | None = None
-    #: what a replica raises, when it is one of its errors
+    #: The replica exception that maps to this code, if any.
     error: type[replica.ReplicaError] | None = None
-    #: the node has done nothing, and another one may be able to
+    #: True if the node did not act on the request and another node may be able to serve it.
     ask_another: bool = False
 
 
 TABLE: dict[str, ErrorKind] = {
-    # refusals of the state machine
+    # Rejections by the state machine.
     Code.NOT_FOUND: ErrorKind(404, "Not found"),
     Code.CONFLICT: ErrorKind(409, "Conflict with an existing resource"),
     Code.STALE_FENCE: ErrorKind(409, "The job was reassigned; this report is outdated"),
     Code.STALE_INCARNATION: ErrorKind(409, "A newer process of this node has replaced this one"),
-    Code.ILLEGAL_TRANSITION: ErrorKind(409, "Not allowed in the present state"),
+    Code.ILLEGAL_TRANSITION: ErrorKind(409, "Not allowed in the current state"),
     Code.INVALID: ErrorKind(400, "The request is not valid"),
-    Code.LIMIT: ErrorKind(429, "A limit is reached", 5),
-    Code.EXPIRED: ErrorKind(410, "The request came after its expiry"),
+    Code.LIMIT: ErrorKind(429, "A limit was reached", 5),
+    Code.EXPIRED: ErrorKind(410, "The request has expired"),
     Code.PAUSED: ErrorKind(423, "The cluster is paused"),
-    Code.INELIGIBLE: ErrorKind(409, "The node cannot take this now"),
+    Code.INELIGIBLE: ErrorKind(409, "The node is not currently eligible for this work"),
     Code.EVIDENCE: ErrorKind(412, "The evidence is not sufficient"),
-    Code.INTERNAL: ErrorKind(500, "The transition failed"),
-    # the replica's
+    Code.INTERNAL: ErrorKind(500, "The state machine failed to apply the command"),
+    # Errors of the replica.
     "no_leader": ErrorKind(503, "No leader can be reached; nothing was changed", 1, replica.NoLeader, ask_another=True),
-    "busy": ErrorKind(429, "Too much is in flight; nothing was changed", 1, replica.Busy),
+    "busy": ErrorKind(429, "Too many requests are in progress; nothing was changed", 1, replica.Busy),
     "too_large": ErrorKind(413, "The request is too large", None, replica.TooLarge),
     "outcome_unknown": ErrorKind(
-        504, "It may or may not have taken effect; repeat it under the same id", None, replica.OutcomeUnknown
+        504, "The request may or may not have taken effect; retry it with the same ID", None, replica.OutcomeUnknown
     ),
-    "stale": ErrorKind(503, "This node cannot show the view asked for", 1, replica.Stale, ask_another=True),
-    "change_refused": ErrorKind(409, "The voters were not changed", None, replica.ChangeRefused),
+    "stale": ErrorKind(503, "This node's state is not recent enough for this read", 1, replica.Stale, ask_another=True),
+    "change_refused": ErrorKind(409, "The change of voters was rejected", None, replica.ChangeRefused),
     "read_only": ErrorKind(503, "This node is read-only", None, replica.ReadOnly, ask_another=True),
     "halted": ErrorKind(503, "This node has stopped", None, replica.Halted, ask_another=True),
-    # of the log's stream to followers: why it cannot continue from a position
-    "other_cluster": ErrorKind(409, "This node is of another cluster"),
-    "other_history": ErrorKind(409, "The log has another history here; take a snapshot"),
-    "fell_out": ErrorKind(409, "The entries after this position are no longer kept; take a snapshot"),
-    # of the API itself
-    "unauthorized": ErrorKind(401, "A token is needed"),
+    # Reasons that the replication stream cannot resume from a follower's position.
+    "other_cluster": ErrorKind(409, "This node belongs to another cluster"),
+    "other_history": ErrorKind(409, "The Raft log on this node has a different history; fetch a snapshot"),
+    "fell_out": ErrorKind(409, "The entries after this position are no longer retained; fetch a snapshot"),
+    # Errors of the HTTP API.
+    "unauthorized": ErrorKind(401, "A valid token is required"),
     "token_over": ErrorKind(401, "The token is revoked or expired"),
-    "forbidden": ErrorKind(403, "The token does not allow this"),
-    "other_site": ErrorKind(403, "A web page of another site may have sent this"),
+    "forbidden": ErrorKind(403, "The token does not permit this request"),
+    "other_site": ErrorKind(403, "The request was rejected as a possible cross-site request"),
     "method_not_allowed": ErrorKind(405, "Method not allowed"),
     "gone": ErrorKind(410, "This path was removed"),
     "digest_mismatch": ErrorKind(422, "The content does not match its sha256"),
     "saturated": ErrorKind(503, "Too many downloads on this node", 1),
     "not_shown": ErrorKind(422, "The game cannot be shown"),
-    "not_played": ErrorKind(422, "The model cannot be played against"),
-    "bad_move": ErrorKind(422, "The move is not possible; nothing has changed"),
-    "no_room": ErrorKind(507, "The file store has no room"),
-    "out_of_step": ErrorKind(409, "This part does not continue the upload"),
+    "not_played": ErrorKind(422, "Interactive play against this model is not possible"),
+    "bad_move": ErrorKind(422, "The move is illegal; nothing was changed"),
+    "no_room": ErrorKind(507, "The artifact store is out of space"),
+    "out_of_step": ErrorKind(409, "The chunk does not start at the upload's current offset"),
     "uri_too_long": ErrorKind(414, "The path and query are too long"),
-    "request_timeout": ErrorKind(408, "The request came too slowly"),
-    "range_not_satisfiable": ErrorKind(416, "The file has no such range"),
+    "request_timeout": ErrorKind(408, "The request was not received in time"),
+    "range_not_satisfiable": ErrorKind(416, "The requested range is outside the file"),
     "headers_too_large": ErrorKind(431, "The headers are too large"),
     "too_many_streams": ErrorKind(429, "Too many streams are open on this node", 5, ask_another=True),
-    "too_many_waits": ErrorKind(429, "Too many reads wait on this node", 2, ask_another=True),
-    "unreachable": ErrorKind(502, "The other node does not answer", 2),
+    "too_many_waits": ErrorKind(429, "Too many blocking reads on this node", 2, ask_another=True),
+    "unreachable": ErrorKind(502, "The target node is not responding", 2),
     "no_channel": ErrorKind(502, "The node has no tunnel to this voter", 1, ask_another=True),
     "not_ready": ErrorKind(503, "This node is not ready", 1, ask_another=True),
     "unexpected": ErrorKind(500, "Internal error"),
@@ -95,7 +95,7 @@ class LeaderHint(Struct, frozen=True):
 
 
 class ProblemDocument(Struct, frozen=True, omit_defaults=True):
-    """`code` is the cluster's own and stable: for programs. `detail` is a sentence for people."""
+    """An error response (RFC 9457). `code` is a stable, machine-readable identifier, and `detail` is human-readable."""
 
     code: str = ""
     detail: str = ""
@@ -110,15 +110,18 @@ _decode = msgspec.json.Decoder(ProblemDocument).decode
 
 
 def read_problem(body: bytes) -> ProblemDocument:
-    """Read a problem document; one without a code when the body is none."""
+    """Decode a problem document. If the body is not one, return a document with an empty code."""
     try:
         return _decode(body)
     except UNDECODABLE:
         return ProblemDocument()
 
 
-class Problem(Exception):  # noqa: N818 - it is an answer
-    """Leave a route with this code. `detail` names the thing and what to do next; `headers` go with the answer."""
+class Problem(Exception):  # noqa: N818 - it represents an error response
+    """An error that a route raises to respond with `code`.
+
+    `detail` states what failed and what to do. `headers` are added to the response.
+    """
 
     def __init__(self, code: str, detail: str, headers: Mapping[str, str] = {}) -> None:
         super().__init__(detail)
@@ -127,16 +130,16 @@ class Problem(Exception):  # noqa: N818 - it is an answer
         self.headers = headers
 
 
-class Disconnected(Exception):  # noqa: N818 - nobody is left to be told
-    """The client went away before its body was complete."""
+class Disconnected(Exception):  # noqa: N818 - a normal condition that is not reported
+    """The client disconnected before it had sent the whole request body."""
 
 
-class BrokenOff(Exception):  # noqa: N818 - the client sees it by the connection's end
-    """A stream cannot be brought to its end: it must not look as if it had one."""
+class BrokenOff(Exception):  # noqa: N818 - the client sees only a closed connection
+    """A streaming response was interrupted, and must not appear complete to the client."""
 
 
 def as_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
-    """Any answer that is not a result, as a problem of the table."""
+    """Convert a state machine rejection or a replica error to a Problem."""
     if isinstance(error, Problem):
         return error
     if isinstance(error, Refused):
@@ -146,14 +149,14 @@ def as_problem(error: Problem | Refused | replica.ReplicaError) -> Problem:
 
 
 def problem_headers(problem: Problem) -> dict[str, str]:
-    """The headers that RFC 9110 asks for beside the document."""
+    """Return the response headers for a Problem, including those that RFC 9110 specifies for its status."""
     kind = TABLE[problem.code]
-    found = dict(problem.headers)
+    headers = dict(problem.headers)
     if kind.retry_after_s is not None:
-        found["retry-after"] = str(kind.retry_after_s)
+        headers["retry-after"] = str(kind.retry_after_s)
     if kind.status == 401:
-        found["www-authenticate"] = "Bearer"
-    return found
+        headers["www-authenticate"] = "Bearer"
+    return headers
 
 
 def problem_document(problem: Problem, instance: str = "", leader: LeaderHint | None = None) -> ProblemDocument:

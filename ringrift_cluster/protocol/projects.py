@@ -1,4 +1,4 @@
-"""Projects whose code travels to the nodes, and its versions."""
+"""API types for projects, whose code is distributed to the nodes, and for their code versions."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ from statemachine.types import Short, Text
 
 
 class VersionView(Struct, frozen=True):
-    """A version, and what uses it."""
+    """A code version, with the jobs and nodes that use it."""
 
     version: ProjectVersion
-    #: whether new jobs run it
+    #: Whether new jobs use this version.
     selected: bool
     size_bytes: int
-    #: how many jobs that are not over run it, and the first of them
+    #: The number of unfinished jobs that use this version, and the IDs of the first few.
     running: int
     jobs: list[str]
-    #: nodes that have unpacked and built it
+    #: Nodes that have unpacked and built this version.
     ready: list[str]
-    #: nodes that could not, with the reasons
+    #: Nodes that failed to unpack or build this version, with the errors.
     failed: dict[str, str]
 
 
 class ProjectView(Struct, frozen=True):
     name: str
-    #: the folder that it was first packed from
+    #: The project directory from which the first version was uploaded.
     checkout: str
-    #: templates of its stages
+    #: The job templates of the project's stages.
     templates: list[str]
-    #: the newest first
+    #: Newest first.
     versions: list[VersionView]
 
 
@@ -42,25 +42,25 @@ class ProjectList(Struct, frozen=True):
 
 
 class NewVersion(Requested, frozen=True, kw_only=True):
-    """A packed copy, which was uploaded as a file of the kind `project`. New jobs run it at once."""
+    """Registers a code version that was uploaded as an artifact of kind `project`. New jobs use it immediately."""
 
     project: Annotated[str, Meta(min_length=1, max_length=32)]
     version: ProjectVersion
-    #: where the project lies; it is remembered with the first version
+    #: The project directory. It is recorded with the first version.
     checkout: Text = ""
 
 
 class Selection(Requested, frozen=True, kw_only=True):
-    """`version` is the beginning of its commit or digest, `previous` or `newest`."""
+    """Selects the code version that new jobs use. `version` is a commit or digest prefix, `previous` or `newest`."""
 
     version: Short
-    #: needed where versions of several projects are called so
+    #: Required if `version` matches in several projects.
     project: Short = ""
 
 
 class Selected(Struct, frozen=True):
     project: str
     version: ProjectVersion
-    #: the version before; empty for a new project
+    #: The previously selected version. Empty for a new project.
     previous: str
     index: int

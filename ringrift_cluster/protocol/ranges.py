@@ -1,4 +1,4 @@
-"""Ranges of a parameter as people write them: 1e-5..1e-2,log or 100..900,integer or mcts|policy."""
+"""Parses parameter ranges such as `1e-5..1e-2,log`, `100..900,integer` or `mcts|policy`."""
 
 from __future__ import annotations
 
@@ -12,40 +12,40 @@ from statemachine.types import Dimension
 
 
 def parse_range(name: str, text: str) -> Range:
-    """The range of a parameter. Raises ValueError, which says how one is written."""
+    """Parse the range of the parameter `name`. Raises ValueError, with the expected syntax, if it is invalid."""
     if "|" in text:
         return Range(choices=tuple(text.split("|")))
     low, dots, rest = text.partition("..")
     if not dots:
-        raise ValueError(f"a range is {name}=LOW..HIGH, and choices are {name}=A|B")
-    high, *words = rest.split(",")
-    if "," in low or any(word.strip().isdecimal() for word in words):
-        # A comma begins the next word, so 0,1..0,5 would end at 0.
-        raise ValueError(f"a comma begins the next word, such as log; write {name}=0.1..0.5 with points")
-    given: dict[str, object] = {"low": low, "high": high}
-    for word in words:
-        key, equals, said = word.partition("=")
-        given[key] = said if equals else True
+        raise ValueError(f"expected a range such as {name}=LOW..HIGH, or choices such as {name}=A|B")
+    high, *options = rest.split(",")
+    if "," in low or any(option.strip().isdecimal() for option in options):
+        # A comma starts an option, so `0,1..0,5` would be read as a range that ends at 0.
+        raise ValueError(f"commas separate options such as log; use decimal points, as in {name}=0.1..0.5")
+    fields: dict[str, object] = {"low": low, "high": high}
+    for option in options:
+        key, equals, option_value = option.partition("=")
+        fields[key] = option_value if equals else True
     for key in ("low", "high", "start"):
-        if isinstance(one := given.get(key), str):
+        if isinstance(bound := fields.get(key), str):
             try:
-                given[key] = numbers.value(one)
+                fields[key] = numbers.value(bound)
             except ValueError as error:
-                raise ValueError(f"{key} {one!r} {error}") from error
+                raise ValueError(f"{key} {bound!r} {error}") from error
     try:
-        return msgspec.convert(given, Range, strict=False)
+        return msgspec.convert(fields, Range, strict=False)
     except msgspec.ValidationError as error:
         raise ValueError(describe_error(error, Range)) from error
 
 
-def dimension(name: str, one: Range) -> Dimension:
-    """A parameter as the log has it: numbers as text."""
+def dimension(name: str, value_range: Range) -> Dimension:
+    """Convert a range to the Dimension that the cluster state stores, in which numbers are strings."""
     return Dimension(
         name=name,
-        low=as_text(one.low),
-        high=as_text(one.high),
-        log=one.log,
-        integer=one.integer,
-        start="" if one.start is None else as_text(one.start),
-        choices=tuple(map(as_text, one.choices)),
+        low=as_text(value_range.low),
+        high=as_text(value_range.high),
+        log=value_range.log,
+        integer=value_range.integer,
+        start="" if value_range.start is None else as_text(value_range.start),
+        choices=tuple(map(as_text, value_range.choices)),
     )

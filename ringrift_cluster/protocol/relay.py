@@ -1,4 +1,4 @@
-"""Channels of nodes that nobody can dial."""
+"""API types for reverse tunnels (channels) to nodes that do not accept inbound connections."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from msgspec import Struct
 
 
 class ChannelRow(Struct, frozen=True):
-    """One channel, at the voter that has it."""
+    """One reverse tunnel, as reported by the voter that it is connected to."""
 
     node_id: str
     voter: str
     open_for_s: float
-    #: requests sent down it, and those under way
+    #: The total number of requests sent through the tunnel, and the number in progress.
     asked: int
     answering: int
 
 
 class OwnChannel(Struct, frozen=True):
-    """The channel of a node that does not vote. `voter` is empty while there is none."""
+    """The reverse tunnel of a non-voting node. `voter` is empty while the tunnel is disconnected."""
 
     voter: str = ""
     open_for_s: float = 0.0
@@ -28,12 +28,12 @@ class OwnChannel(Struct, frozen=True):
 
 class RelayStatus(Struct, frozen=True):
     channels: list[ChannelRow]
-    #: voters that did not say which they have
+    #: Voters that did not report their tunnels.
     not_asked: list[str]
-    #: the channel of the node that answers, when it does not vote
+    #: The responding node's own tunnel, if it is not a voter.
     own: OwnChannel | None = None
 
 
 class Answered(Struct, frozen=True):
-    #: whether it was read to its end
+    #: Whether the relayed response was read to the end.
     wanted: bool

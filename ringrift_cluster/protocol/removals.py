@@ -13,12 +13,12 @@ from statemachine.types import Short
 class FileRemoval(Requested, frozen=True, kw_only=True):
     """Files to remove. Either all of them are removed, or none."""
 
-    #: each is a sha256, at least its first 8 digits, or the name under which games were added
+    #: Each entry is a sha256, a prefix of at least 8 digits, or the name under which games were added.
     files: Annotated[
         tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(min_length=1, max_length=1000)
     ]
-    #: if given, only files of this kind and config match
+    #: If set, only files of this kind and config match.
     kind: Annotated[str, Meta(max_length=128)] = ""
     config: Annotated[str, Meta(max_length=64)] = ""
-    #: recorded in the events
+    #: Recorded in the events.
     reason: Short = ""

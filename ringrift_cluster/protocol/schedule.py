@@ -1,4 +1,4 @@
-"""What the cluster plays, where, and why: the answer of `GET /schedule`."""
+"""API types for `GET /schedule`, which shows what the cluster schedules, on which nodes, and why."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from ringrift_cluster.protocol.base import View
 
 
 class KindShare(Struct, frozen=True):
-    """What a kind of work may claim while others wait, and what it has had lately, as parts of 1."""
+    """The target share of a work type under contention and its recent actual share, as fractions of 1."""
 
     work_type: str
-    #: `gpu` or `cpu`
+    #: `gpu` or `cpu`.
     on: str
     wanted: float
     had: float
 
 
 class ConfigShare(Struct, frozen=True):
-    """The selfplay of one config: its part of 1, and the terms that its priority is the sum of."""
+    """The self-play share of one game config, as a fraction of 1, and the terms that add up to its priority."""
 
     config: str
     wanted: float
@@ -31,15 +31,15 @@ class ConfigShare(Struct, frozen=True):
     curriculum: float
     boost: float
     starvation: float
-    #: what its last models gained, per GPU hour of all its jobs, and the standard error; null while too little is known
+    #: Recent Elo gain per GPU-hour of all the config's jobs, and its standard error. Null if there is too little data.
     elo_per_gpu_hour: float | None
     error: float | None
-    #: why less of it is queued than its share allows
+    #: Why less self-play is queued than the config's share allows.
     held_back: str = ""
 
 
 class NodeTarget(Struct, frozen=True):
-    """How many selfplay jobs a node should run when it runs nothing else, and how many jobs it runs."""
+    """A node's target number of self-play jobs when it has no other work, and its current number of jobs."""
 
     node: str
     target_jobs: int
@@ -47,59 +47,59 @@ class NodeTarget(Struct, frozen=True):
 
 
 class OfWork(View, frozen=True, kw_only=True):
-    work_type: Annotated[str, Meta(max_length=128, description="Of the item that is to be placed.")] = "selfplay"
-    config: Annotated[str, Meta(max_length=128, description="Its game config, such as hex8_2p.")] = ""
+    work_type: Annotated[str, Meta(max_length=128, description="The work type of the item to place.")] = "selfplay"
+    config: Annotated[str, Meta(max_length=128, description="The item's game config, such as hex8_2p.")] = ""
 
 
 class RankedNode(Struct, frozen=True):
-    """A node that can run some work, and what counts when the best one is chosen."""
+    """A node that can run a work item, and the criteria by which the scheduler ranks it."""
 
     node: str
-    #: the names of those that it would give
+    #: The names of the GPUs that would be allocated.
     gpus: list[str]
-    #: of these GPUs together
+    #: The combined performance score of those GPUs.
     power: int
-    #: it has GPUs, which this work does not need
+    #: True if the node has GPUs that this work does not need.
     leaves_gpus: bool
-    #: whether they suit the size of the board
+    #: Whether the GPUs suit the board size.
     suits: bool
-    #: its cores or its memory are nearly used up
+    #: True if the node's CPU cores or memory are nearly exhausted.
     loaded: bool
     free_slots: int
-    #: jobs that failed there lately
+    #: Number of recent job failures on the node.
     failures: int
-    #: selfplay jobs that a training lets end first
+    #: Number of self-play jobs that must finish before a training job can start.
     waits_for: int
-    #: why it has no room now; empty when it has
+    #: Why the node has no capacity now. Empty if it has capacity.
     obstacle: str
 
 
 class NodeRanking(Struct, frozen=True):
-    """The best first. Nodes that could never run it are left out."""
+    """The nodes that can run a work item, best first. Nodes that could never run it are omitted."""
 
     nodes: list[RankedNode]
 
 
 class LearntSpeed(Struct, frozen=True):
-    """Games an hour of one job: the median of the last jobs."""
+    """The measured speed of one job in games per hour, as the median of recent jobs."""
 
     work_type: str
     config: str
     device: str
-    #: jobs on the GPU
+    #: Number of jobs that share the GPU.
     sharers: int
     games_per_hour: int
     jobs: int
 
 
 class Diversity(Struct, frozen=True):
-    """What the latest selfplay jobs played, in parts of their games."""
+    """The mix of games in recent self-play jobs, as fractions of all their games."""
 
     jobs: int
     boards: dict[str, float]
     players: dict[str, float]
     engines: dict[str, float]
-    #: by simulations a move
+    #: Keyed by the number of simulations per move.
     difficulty: dict[str, float]
     opponents: dict[str, float]
 
@@ -108,9 +108,9 @@ class Schedule(Struct, frozen=True):
     kinds: list[KindShare]
     configs: list[ConfigShare]
     nodes: list[NodeTarget]
-    #: jobs that may share a GPU, by its name
+    #: Number of jobs that may share one GPU, by GPU name.
     jobs_per_gpu: dict[str, int]
     speeds: list[LearntSpeed]
     lately: Diversity
-    #: configs that are not enabled, and have no share
+    #: Disabled configs, which have no share.
     disabled: list[str] = []

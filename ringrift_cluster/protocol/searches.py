@@ -1,4 +1,4 @@
-"""Searches for the best parameters of a program."""
+"""API types for parameter searches."""
 
 from __future__ import annotations
 
@@ -12,64 +12,66 @@ from statemachine.types import Id, NamePart, Natural, SearchId, Short
 
 
 class Range(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """Where a parameter is looked for: between `low` and `high`, or among `choices`."""
+    """The search range of one parameter: either from `low` to `high`, or one of `choices`."""
 
     low: int | float = 0
     high: int | float = 0
-    #: a factor matters and not a difference, as with a learning rate
+    #: Search on a logarithmic scale, as is usual for a learning rate.
     log: bool = False
     integer: bool = False
-    #: a good value to begin with; the middle when it is left out
+    #: The initial value. Default: the middle of the range.
     start: int | float | None = None
     choices: tuple[Scalar, ...] = ()
 
 
 class SearchStart(OfConfig, frozen=True, kw_only=True):
-    """A search for the parameters with the lowest value of `measure`, or the highest.
+    """A request to search for the parameters that minimize or maximize `measure`.
 
-    `evaluation` is the work item that evaluates one candidate. Without it candidates are evaluated outside and told
-    with `POST /cmaes/report`.
+    `evaluation` is the work item that evaluates one candidate. If it is omitted, external workers evaluate the
+    candidates and report the results with `POST /cmaes/report`.
 
-    With a game config instead of an `evaluation` it searches the weights of the heuristic: the candidates play against
-    the present weights, and selfplay plays with the best ones once they have won a test.
+    If a game config is given instead of `evaluation`, the search tunes the weights of the config's heuristic.
+    Candidates play against the current weights, and self-play uses the best weights after they win a test.
     """
 
-    #: may be left out where the weights of the config's heuristic are known
+    #: Optional if the weights of the config's heuristic are known.
     space: dict[NamePart, Range] = {}
     search_id: SearchId | None = None
     evaluation: NewWork | None = None
-    #: the count or metric in its result that is the value
+    #: The count or metric in the evaluation's result that is used as the fitness.
     measure: Short = ""
     maximize: bool = False
     generations: Annotated[int, Meta(ge=1, le=10**6)] = 100
-    #: candidates of a generation; 0: 4 + 3 ln(parameters)
+    #: Number of candidates per generation. 0 selects 4 + 3 ln(number of parameters).
     population_size: Annotated[int, Meta(ge=0, le=1000)] = 0
-    #: the parameter `games` of each evaluation; of a heuristic the games that each candidate plays
+    #: The `games` parameter of each evaluation. In a heuristic search, the number of games per candidate.
     games_per_eval: Annotated[int, Meta(ge=0, le=10**9)] = 0
-    #: further candidates, so that a generation need not wait for its slowest ones
+    #: Number of extra candidates, so that a generation does not have to wait for its slowest evaluations.
     spare: Annotated[int, Meta(ge=0, le=1000)] = 0
-    #: it ends after so many generations without a better value; 0 is never
+    #: Stop after this many generations without improvement. 0 disables this rule.
     patience: Annotated[int, Meta(ge=0, le=10**6)] = 0
-    #: it ends when a value is as good as this
+    #: Stop when the fitness reaches this value.
     target: int | float | None = None
-    #: the first standard deviation, as a share of each range
+    #: The initial standard deviation, as a fraction of each range.
     sigma: Annotated[float, Meta(ge=0.001, le=1)] = 0.25
     seed: Annotated[int, Meta(ge=0, lt=2**31)] = 0
 
 
 class SearchFilter(Cursor, frozen=True, kw_only=True):
-    search_id: Annotated[str, Meta(max_length=64, description="One search, with its present candidates.")] = ""
+    search_id: Annotated[
+        str, Meta(max_length=64, description="Return only this search, with its current candidates.")
+    ] = ""
 
 
 class Candidate(Struct, frozen=True):
-    """One candidate of the present generation; `fitness` is null until it is known."""
+    """One candidate of the current generation. `fitness` is null until the candidate has been evaluated."""
 
     individual_idx: int
     params: dict[str, str]
     fitness: float | None
-    #: waits, told, failed or cancelled
+    #: One of: `waits` (pending), `told` (fitness reported), `failed`, `cancelled`.
     status: str
-    #: the item that evaluates it
+    #: The work item that evaluates the candidate.
     work_id: str
 
 
@@ -77,12 +79,15 @@ class Best(Struct, frozen=True):
     fitness: float
     params: dict[str, str]
     generation: int
-    #: the work item or the worker that found the value
+    #: The work item or external worker that reported the fitness.
     source: str
 
 
 class SearchState(Struct, frozen=True):
-    """`status` is running, completed, cancelled or failed; `reason` says why it ended, or how an evaluation failed."""
+    """The state of a parameter search. `status` is running, completed, cancelled or failed.
+
+    `reason` explains why the search ended or why an evaluation failed.
+    """
 
     search_id: str
     status: str
@@ -94,9 +99,9 @@ class SearchState(Struct, frozen=True):
     reason: str
     started_at_ms: int
     finished_at_ms: int
-    #: of the present generation, when one search was asked for
+    #: The candidates of the current generation. Included only if a single search was requested.
     candidates: list[Candidate]
-    #: of the weights of a heuristic: the test that decides whether the best ones are used
+    #: In a heuristic search, the test that decides whether the best weights are used.
     test_id: str = ""
 
 
@@ -106,7 +111,7 @@ class SearchList(Struct, frozen=True):
 
 
 class SearchReport(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The value of one candidate, or the `error` for which it has none."""
+    """The fitness of one candidate, or the `error` that prevented its evaluation."""
 
     search_id: SearchId
     generation: Natural
@@ -122,9 +127,9 @@ class SearchCancel(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SearchApply(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Write the best parameters of a search into a setting.
+    """A request to write the best parameters of a search into a setting.
 
-    `path` names the object in it that takes them, such as `selfplay.stage.params` of a `config/KEY`.
+    `path` is the object within the setting that receives them, such as `selfplay.stage.params` in `config/KEY`.
     """
 
     search_id: SearchId

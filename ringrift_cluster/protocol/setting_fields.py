@@ -1,7 +1,8 @@
-"""Single fields of a setting as people name and type them: `training.stage.params.learning_rate` and `3e-4`.
+"""Changes single fields of a setting from user input, such as `training.stage.params.learning_rate` and `3e-4`.
 
-What stands in a field decides how its new value is read: text stays text, and 1,5 is a number where one stands. The
-parameters of stages are text. A list of named things, such as `steps`, is entered by the name of one.
+The field's current type determines how the new value is parsed: a string field keeps it as a string, and a numeric
+field reads `1,5` as a number. Stage parameters are always strings. In a list of named objects, such as `steps`, a path
+selects an element by its name.
 """
 
 from __future__ import annotations
@@ -18,62 +19,69 @@ from statemachine.errors import UNDECODABLE
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 
-#: the last object on the path of a parameter
+#: The name of the object that contains a stage's parameters.
 PARAMS = "params"
 
 
 def find_object(value: Any, path: str) -> dict[str, Any] | None:
-    """The object that has the field `path` of a setting, or would have it; None when there is no such object."""
+    """Return the object that contains, or would contain, the field `path`. Return None if there is no such object."""
     for step in path.split(".")[:-1]:
         if isinstance(value, list):
-            value = next((one for one in value if isinstance(one, dict) and one.get("name") == step), None)
+            value = next(
+                (element for element in value if isinstance(element, dict) and element.get("name") == step), None
+            )
         else:
             value = value.get(step) if isinstance(value, dict) else None
     return value if isinstance(value, dict) else None
 
 
 def change_field(name: str, value: dict[str, Any], path: str, given: Any) -> Any:
-    """Give one field of the setting `name` another value, in place, and return what stands there now.
+    """Set one field of the setting `name` in place, and return the field's new value.
 
-    `value` has all fields of the setting as plain data, and `given` is text, or already what JSON has in its place.
-    Raises ValueError with a sentence.
+    `value` is the whole setting as plain data. `given` is either a string to parse or a decoded JSON value. Raises
+    ValueError if the path or the value is invalid.
     """
-    place = find_object(value, path)
-    *above, last = path.split(".")
-    if place is None:
-        raise ValueError(f"{name} has no object {'.'.join(above)}")
-    before = place.get(last)
-    is_parameter = above[-1:] == [PARAMS]
+    container = find_object(value, path)
+    *parents, field = path.split(".")
+    if container is None:
+        raise ValueError(f"setting {name} has no object at {'.'.join(parents)}")
+    old_value = container.get(field)
+    is_parameter = parents[-1:] == [PARAMS]
     if not isinstance(given, str):
-        scalar = isinstance(given, bool | int | float)
-        if is_parameter and not scalar:
-            raise ValueError(f"{path}: a parameter is a text, a number, true or false")
-        place[last] = as_text(given) if is_parameter or (isinstance(before, str) and scalar) else given
-        return place[last]
-    # What is text stays so, also where it looks like a number.
-    read = given if is_parameter or isinstance(before, str) else _read(path, given, before)
-    place[last] = given
-    if isinstance(read, str) or not _is_good(name, value):
-        place[last] = read
-    return place[last]
+        is_scalar = isinstance(given, bool | int | float)
+        if is_parameter and not is_scalar:
+            raise ValueError(f"{path}: a parameter must be a string, a number, true or false")
+        container[field] = as_text(given) if is_parameter or (isinstance(old_value, str) and is_scalar) else given
+        return container[field]
+    # A string field stays a string, even if the new value looks like a number.
+    parsed = given if is_parameter or isinstance(old_value, str) else _read(path, given, old_value)
+    container[field] = given
+    if isinstance(parsed, str) or not _is_good(name, value):
+        container[field] = parsed
+    return container[field]
 
 
 def template_asked(path: str, value: Any) -> str:
-    """The template that has to read what `path` names: a parameter that its stage does not have yet.
+    """Return the stage's template name if `path` adds a new stage parameter, which the template must then use.
 
-    Empty for any other field. A parameter that is there already may be one that the program reads by itself.
+    Return an empty string for any other field. An existing parameter is not checked, because the job may read it
+    directly.
     """
-    stage, _, above = path.rpartition(".")[0].rpartition(".")
-    if above != PARAMS or path.rpartition(".")[2] in (find_object(value, path) or ()):
+    stage, _, parent = path.rpartition(".")[0].rpartition(".")
+    if parent != PARAMS or path.rpartition(".")[2] in (find_object(value, path) or ()):
         return ""
-    found = (find_object(value, f"{stage}.template") or {}).get("template")
-    return found if isinstance(found, str) else ""
+    template_name = (find_object(value, f"{stage}.template") or {}).get("template")
+    return template_name if isinstance(template_name, str) else ""
 
 
 def unread(path: str, name: str, template: Template) -> str:
-    """Why a parameter would change nothing: the template `name` does not read it. Empty when it does."""
-    last, known = path.rpartition(".")[2], templates.parameters(template)
-    return "" if last in known else f"template {name!r} has no parameter {last!r}{known_names(last, sorted(known))}"
+    """Return an error message if the template `name` does not use the parameter at `path`, or an empty string."""
+    parameter, parameters = path.rpartition(".")[2], templates.parameters(template)
+    return (
+        ""
+        if parameter in parameters
+        else f"template {name!r} has no parameter {parameter!r}{known_names(parameter, sorted(parameters))}"
+    )
 
 
 def _is_good(name: str, value: object) -> bool:
@@ -85,14 +93,14 @@ def _is_good(name: str, value: object) -> bool:
 
 
 def _read(path: str, text: str, old: object) -> Any:
-    """JSON, or in place of a number or of true and false what people write for it; any other text as itself."""
+    """Parse `text` as JSON, or as a loosely written number or boolean if `old` is one. Return other text unchanged."""
     try:
-        found = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)
+        parsed = msgspec.json.decode(text.lower() if isinstance(old, bool) else text)
     except UNDECODABLE:
         if isinstance(old, bool) or not isinstance(old, int | float) or numbers.read(text) is None:
             return text
         try:
-            found = numbers.value(text)
+            parsed = numbers.value(text)
         except ValueError as error:
             raise ValueError(f"{path}: {text!r} {error}") from error
-    return int(found) if isinstance(old, int) and isinstance(found, float) and found.is_integer() else found
+    return int(parsed) if isinstance(old, int) and isinstance(parsed, float) and parsed.is_integer() else parsed

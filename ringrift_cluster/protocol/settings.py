@@ -1,4 +1,4 @@
-"""Cluster settings."""
+"""API types for cluster settings."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from statemachine.types import Id
 
 
 class SettingView(Struct, frozen=True):
-    """`version` 0 is a default that nobody has changed. `value` is the setting itself, not text."""
+    """A cluster setting. `version` 0 means that it has its default. `value` is JSON, not an encoded string."""
 
     name: str
     value: Raw
@@ -25,7 +25,7 @@ class SettingList(Struct, frozen=True):
 
 
 class Change(Requested, frozen=True, kw_only=True):
-    """`expected_version` guards against a change that came between reading and writing; -1 is whatever."""
+    """A new value for a setting. `expected_version` guards against concurrent changes; -1 disables the check."""
 
     value: Raw
     expected_version: Annotated[int, Meta(ge=-1, le=2**53)] = -1
@@ -33,7 +33,7 @@ class Change(Requested, frozen=True, kw_only=True):
 
 
 class SettingRemoval(Requested, frozen=True, kw_only=True):
-    """`name` is a setting controller/NAME."""
+    """A request to remove a setting. `name` has the form controller/NAME."""
 
     name: Id
     by: Annotated[str, Meta(max_length=256)] = ""

@@ -1,4 +1,4 @@
-"""Tournaments on hosts that have only an SSH server."""
+"""API types for tournaments that run on SSH hosts, which have no node installed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from statemachine.types import Id, NamePart, Needs, Priority, Short
 
 
 class ItemState(Struct, frozen=True, omit_defaults=True):
-    """One item of a run. `host` has it, or had it last; `reason` is why it waits, is tried again or ended."""
+    """One work item of a tournament run.
+
+    `host` is the item's current or last host. `reason` explains why the item is waiting, is being retried or has ended.
+    """
 
     work_id: str
     a: str
@@ -25,7 +28,7 @@ class ItemState(Struct, frozen=True, omit_defaults=True):
 
 
 class Pair(Struct, frozen=True):
-    """Games of two participants that counted, from the side of `a`."""
+    """The recorded results of the games between participants `a` and `b`."""
 
     a: str
     b: str
@@ -36,7 +39,7 @@ class Pair(Struct, frozen=True):
 
 
 class Standing(Struct, frozen=True):
-    """A win is one point, a draw half of one."""
+    """One participant's totals. A win scores 1 point and a draw 0.5 points."""
 
     participant: str
     games: int
@@ -47,7 +50,10 @@ class Standing(Struct, frozen=True):
 
 
 class SshTournament(Struct, frozen=True):
-    """`status` is running, completed, cancelled, or failed when something of it is over without a result."""
+    """A tournament run on SSH hosts.
+
+    `status` is running, completed, cancelled or failed. A run has failed if one of its items ended without a result.
+    """
 
     run_id: str
     status: str
@@ -68,19 +74,19 @@ RunId = Annotated[str, Meta(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9][
 
 
 class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Who plays, where, how much. Every further parameter of the template's command goes into `params`."""
+    """A request to run a tournament on SSH hosts. Put any additional parameters of the template in `params`."""
 
     run_id: RunId
     board: NamePart
     num_players: Annotated[int, Meta(ge=2, le=8)] = 2
-    #: as a list, or as a text such as "D1-D6" or "D1,D3,random"
+    #: A list of participants, or a string such as "D1-D6" or "D1,D3,random".
     tiers: str | tuple[NamePart, ...] = ()
-    #: another name for `tiers`
+    #: Alias of `tiers`.
     participants: str | tuple[NamePart, ...] = ()
-    #: names of settings host/NAME; left out: all hosts
+    #: The names of host/NAME settings. Default: all hosts.
     hosts: tuple[Id, ...] = ()
     games_per_matchup: Annotated[int, Meta(ge=1, le=10**6)] = 50
-    #: games of one item; 0: all of a pair in one
+    #: Number of games per work item. 0 puts all games of a pair into one item.
     games_per_shard: Annotated[int, Meta(ge=0, le=10**6)] = 0
     seed: Annotated[int, Meta(ge=0, le=2**31 - 1)] = 1
     think_time_scale: Annotated[float, Meta(gt=0, le=1000)] = 1.0
@@ -88,26 +94,26 @@ class SshTournamentRun(Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     wilson_confidence: Annotated[float, Meta(gt=0, lt=1)] = 0.95
     nn_model_id: Short = ""
     job_timeout_sec: Annotated[float, Meta(gt=0, le=10**6)] = 21_600.0
-    #: tries after the first one
+    #: Number of retries after the first attempt.
     retries: Annotated[int, Meta(ge=0, le=99)] = 3
-    #: how a pair is played on a host
+    #: The job template that plays a pair's games on a host.
     template: Id = WORK_TYPE
     params: dict[Short, Scalar] = {}
-    #: left out: what the template says, or one CPU slot
+    #: Default: the template's resource needs, or one CPU slot.
     needs: Needs | None = None
     priority: Priority = 50
-    #: say what would be added, and add nothing
+    #: Report the items that would be added, without adding them.
     dry_run: bool = False
 
 
 class Shard(Struct, frozen=True, omit_defaults=True):
-    """One item: some games of one pair."""
+    """One work item, which plays a batch of one pair's games."""
 
     work_id: str
     a: str
     b: str
     games: int
-    #: it was there already
+    #: True if the item already existed.
     repeat: bool = False
 
 
@@ -121,7 +127,7 @@ class SshTournamentStarted(Struct, frozen=True):
 
 
 class SshTournamentQuery(Cursor, frozen=True, kw_only=True):
-    run_id: Annotated[str, Meta(max_length=64, description="The run; all of them when it is left out.")] = ""
+    run_id: Annotated[str, Meta(max_length=64, description="The ID of the tournament run. Default: all runs.")] = ""
 
 
 class SshTournamentLine(Struct, frozen=True):
@@ -132,7 +138,7 @@ class SshTournamentLine(Struct, frozen=True):
 
 
 class SshTournamentList(Struct, frozen=True):
-    """Newest first."""
+    """A page of tournament runs on SSH hosts, newest first."""
 
     runs: list[SshTournamentLine]
     next: str
@@ -144,7 +150,11 @@ class SshTournamentCancel(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SshTournamentCancelled(Struct, frozen=True):
-    """`status` is the run's; `cancelled` items were ended by this call, `stopping` of them were on a host."""
+    """The result of cancelling a tournament run. `status` is the status of the run.
+
+    `cancelled` is the number of items that this request cancelled, and `stopping` is how many of them were running on a
+    host.
+    """
 
     run_id: str
     status: str

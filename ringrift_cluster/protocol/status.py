@@ -1,4 +1,4 @@
-"""What a node is and what the cluster does."""
+"""API types for node status, cluster status and health probes."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from statemachine.schema.figures import Totals
 
 
 class LoopStatus(Struct, frozen=True):
-    """One background loop of this node: a controller, the feed, the agent."""
+    """The status of one background task of this node: a controller, the replication stream or the agent."""
 
     enabled: bool
     running: bool
-    #: wall time in seconds, 0 when it never ran
+    #: Unix time of the last run, in seconds. 0 if the task has never run.
     last_run: float = 0.0
-    #: per cent of the last runs
+    #: The percentage of recent runs that succeeded.
     success_rate: float = 100.0
-    #: why the last run failed; empty once one went well
+    #: The error of the last run. Empty if it succeeded.
     last_error: str = ""
-    #: under a name of the former orchestrator: the loop that does its work, and what that one does
+    #: For a task name of the legacy orchestrator: the task that replaces it, and a description of that task.
     done_by: str = ""
     does: str = ""
 
@@ -29,14 +29,14 @@ class LoopStatus(Struct, frozen=True):
 class Queue(Struct, frozen=True):
     total: int
     by_status: dict[str, int]
-    #: open items by type and status
+    #: Number of unfinished items, by work type and status.
     by_type: dict[str, dict[str, int]]
 
 
 class JobsHealth(Struct, frozen=True):
     healthy: bool
     jobs_active: int
-    #: wall time in seconds
+    #: Unix time in seconds.
     last_pass: float
     not_ready: str = ""
 
@@ -44,7 +44,7 @@ class JobsHealth(Struct, frozen=True):
 class SyncHealth(Struct, frozen=True):
     healthy: bool
     artifacts: int
-    #: wall time in seconds of this node's last look at its files
+    #: Unix time in seconds at which this node last checked its artifacts.
     last_sync: float
     last_error: str = ""
 
@@ -55,7 +55,7 @@ class SchedulerHealth(Struct, frozen=True):
 
 
 class Managers(Struct, frozen=True):
-    """Health of the parts that work beside the log, under the names operators know."""
+    """The health of the job manager, artifact replication and the self-play scheduler."""
 
     job_manager: JobsHealth
     sync_planner: SyncHealth
@@ -63,7 +63,7 @@ class Managers(Struct, frozen=True):
 
 
 class Subscriptions(Struct, frozen=True):
-    """Whether the views that act on the log are fed by it: the executor, the ratings, the controllers."""
+    """Whether the consumers of the Raft log (the executor, the ratings and the controllers) are receiving updates."""
 
     daemon_events: bool
     feedback_signals: bool
@@ -73,16 +73,16 @@ class Subscriptions(Struct, frozen=True):
 
 
 class BranchOf(Struct, frozen=True):
-    """Where a branch belongs: one run of a way of learning beside another config."""
+    """Identifies the experiment that a branch run belongs to, and its parent game config."""
 
     parent: str
-    #: that all its runs share
+    #: The experiment name, which all its runs share.
     name: str
     running: bool
 
 
 class Status(Struct, frozen=True):
-    """Everything here is a kept counter or a published value; a scan of a table is not among them."""
+    """The status of this node and the cluster. It uses only precomputed values, so it requires no table scan."""
 
     node_id: str
     cluster_id: str
@@ -109,13 +109,13 @@ class Status(Struct, frozen=True):
     term: int
     commit: int
     applied: int
-    #: applied index of the view that the counters come from
+    #: The applied index at which the counters were read.
     index: int
-    #: running digest at `applied`; two nodes at one index show the same one
+    #: The running state digest at `applied`. Nodes at the same index report the same digest.
     digest: str
-    #: the cluster clock, in milliseconds
+    #: The cluster clock, in milliseconds.
     clock_ms: int
-    #: entries committed but not applied here
+    #: Number of entries that are committed but not yet applied on this node.
     lag: int
     contact_age_ms: int
     feature_level: int
@@ -123,47 +123,47 @@ class Status(Struct, frozen=True):
     pause_reason: str
     halted: str | None
     read_only: str | None
-    #: voters that were turned away, or excluded because their disk lost data, and why
+    #: Voters that were rejected, or excluded because their disk lost data, with the reasons.
     refused: Mapping[str, str]
-    #: what is open to the network because of --insecure, in a sentence
+    #: A description of what --insecure exposes to the network.
     exposure: str
-    #: what is wrong on this node's machine and wants its operator, in sentences
+    #: Messages about problems on this node's machine that need an operator's attention.
     complaints: tuple[str, ...]
     totals: dict[str, Totals]
     champions: dict[str, str]
-    #: why nothing runs although items wait
+    #: Why no job is running although items are pending.
     stalled: Why | None
-    #: kinds of work that wait for minutes while none of them runs, and items that failed for good
+    #: Alerts, such as work types that have been pending for minutes with no running job, or permanently failed items.
     alarms: tuple[Alarm, ...]
-    #: those of the configs in `totals` that are branches, and no games of their own
+    #: The configs in `totals` that are experiment branches rather than independent game configs.
     branches: dict[str, BranchOf] = {}
 
 
 class NotReady(Struct, frozen=True):
-    """A node that holds the next feature level back."""
+    """A node that prevents the cluster from moving to the next feature level."""
 
     node_id: str
     status: str
     release: str
-    #: the newest level that its release supports
+    #: The highest feature level that the node's release supports.
     supports: int
 
 
 class AgentStatus(Struct, frozen=True):
-    """What this node's executor says about itself."""
+    """The status of this node's agent, which runs its jobs."""
 
     healthy: bool
     jobs_active: int = 0
-    #: wall time of its last pass, in ms
+    #: Unix time of the agent's last iteration, in milliseconds.
     last_pass_at_ms: int = 0
-    #: the applied index it last acted on
+    #: The applied index that the agent last acted on.
     acted_index: int = 0
-    #: empty when it takes work
+    #: Why the agent does not accept jobs. Empty if it does.
     not_ready: str = ""
 
 
 class Health(Struct, frozen=True):
-    """`status` is ok or failing; `problems` says why."""
+    """The result of the liveness probe. `status` is ok or failing, and `problems` lists the causes of a failure."""
 
     status: str
     healthy: bool
@@ -171,15 +171,15 @@ class Health(Struct, frozen=True):
     role: str
     leader_id: str | None
     uptime_seconds: float
-    #: seconds since each essential loop last turned
+    #: Seconds since the last iteration of each essential loop.
     loops: dict[str, float]
     problems: list[str]
-    #: wall time in seconds
+    #: Unix time in seconds.
     timestamp: float
 
 
 class Probed(Struct, frozen=True):
-    """Whether a peer answers this node at the address that the cluster has of it."""
+    """Whether this node can reach another node at that node's registered address."""
 
     peer: str
     answers: bool
@@ -191,7 +191,7 @@ class Readiness(Struct, frozen=True):
 
 
 class LoopProgress(Struct, frozen=True):
-    """Games, trainings and promotions of each config, and what is in the queue."""
+    """The totals of games, training jobs and promotions for each game config, and the size of the queue."""
 
     totals: dict[str, Totals]
     champions: dict[str, str]
@@ -201,7 +201,7 @@ class LoopProgress(Struct, frozen=True):
 
 
 class ProblemKind(Struct, frozen=True):
-    """One row of the table, as `/problems` shows it."""
+    """One error code, as listed by `/problems`."""
 
     code: str
     status: int

@@ -1,4 +1,4 @@
-"""Tokens."""
+"""API types for API tokens."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from statemachine.types import Count, Digest, Id, Scope, Short, TokenName
 
 
 class TokenView(Struct, frozen=True):
-    """A token without anything of its secret. `ended` says why it is over; times are of the cluster clock."""
+    """A token's metadata, without its secret. `ended` is why it is no longer valid. Times use the cluster clock."""
 
     name: str
     scope: Scope
@@ -30,7 +30,7 @@ class TokenList(Struct, frozen=True):
 
 
 class OwnToken(Struct, frozen=True):
-    """The token of a request, and the scopes that it is good for."""
+    """The caller's token and the scopes that it grants."""
 
     name: str
     scope: Scope
@@ -40,18 +40,18 @@ class OwnToken(Struct, frozen=True):
 class NewToken(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     name: TokenName
     scope: Scope
-    #: the node that a token of scope node speaks for
+    #: For a token with the node scope, the node that it may act for.
     node_id: Annotated[str, Meta(max_length=128)] = ""
-    #: 0 is for ever
+    #: 0 means that the token never expires.
     expires_seconds: Annotated[float, Meta(ge=0, le=10**9)] = 0.0
-    #: how many nodes a join token may let in; 0 is any number
+    #: Number of nodes that may join with a join token. 0 means no limit.
     uses: Count = 0
-    #: of a secret that the client drew itself (256 random bits at least); without it one is drawn here
+    #: The hash of a client-generated secret with at least 256 random bits. If omitted, the node generates the secret.
     sha256: Digest | None = None
 
 
 class Made(Struct, frozen=True):
-    """`secret` is shown this once; it is empty when the client drew it."""
+    """A new token. `secret` is shown only in this response, and is empty if the client generated it."""
 
     name: str
     scope: Scope
@@ -66,7 +66,10 @@ class Revocation(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Joining(Struct, frozen=True, forbid_unknown_fields=True):
-    """`sha256` is of the secret that the node drew and keeps: it never leaves the node but as its token."""
+    """A node's request to join. `sha256` is the hash of a secret that the node generated.
+
+    The node keeps the secret, and sends it only as its token.
+    """
 
     node_id: Id
     sha256: Digest

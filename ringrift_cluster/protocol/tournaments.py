@@ -1,4 +1,4 @@
-"""Tournaments: who plays whom, and who won."""
+"""API types for tournaments, their matches and their standings."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ from ringrift_cluster.protocol.match_plans import Games, NewPlan, PlanReason
 from statemachine.types import GauntletId, Id, Short
 
 TournamentName = Annotated[
-    str, Meta(max_length=80, description="The tournament's id; the newest one when it is left out.")
+    str, Meta(max_length=80, description="The ID of the tournament. Default: the newest tournament.")
 ]
 
 
 class NewTournament(NewPlan, frozen=True, kw_only=True):
-    """`players` are named best first: those in front have an easier way in a bracket, and go on in a tie.
+    """A request to start a tournament. List `players` strongest first: higher seeds get an easier bracket and win ties.
 
-    A player is `champion`, a generation such as `g12`, the first digits of a model's sha256, or a baseline such as
-    `random`. `g12-g5` are all of these generations; `g12@gumbel-mcts:64` says how a model is played.
+    A player is `champion`, a generation such as `g12`, a prefix of a model's sha256, or a baseline such as `random`.
+    `g12-g5` selects a range of generations, and `g12@gumbel-mcts:64` sets a model's search settings.
     """
 
     tournament_id: GauntletId | None = None
     players: Annotated[str, Meta(max_length=40_000)] | Annotated[tuple[Short, ...], Meta(max_length=256)]
-    #: round-robin, single-elimination, double-elimination or swiss
+    #: One of: round-robin, single-elimination, double-elimination, swiss.
     format: Annotated[str, Meta(max_length=32)] = "round-robin"
-    #: of one match, in pairs with changed seats
+    #: Number of games per match. Games are played in pairs, with the seats swapped.
     games: Annotated[int, Meta(ge=1, le=10**6)] = 20
-    #: of a Swiss tournament; 0: as many as tell one winner
+    #: Number of rounds in a Swiss tournament. 0 selects enough rounds to determine a single winner.
     rounds: Annotated[int, Meta(ge=0, le=256)] = 0
 
 
 class TournamentStarted(Struct, frozen=True):
-    """`players` are their whole names, in the order given."""
+    """A newly started tournament. `players` holds the full player names, in request order."""
 
     tournament_id: str
     status: str
@@ -43,26 +43,26 @@ class TournamentStarted(Struct, frozen=True):
 
 
 class MatchView(Struct, frozen=True):
-    """One match. A side is null while it is not known, and empty when the other one goes on without a game."""
+    """One tournament match. `a` or `b` is null while that player is undetermined, and empty for a bye."""
 
     match: str
     round: int
     a: str | None
     b: str | None
-    #: games won, with half a point for a draw
+    #: A win scores 1 point and a draw 0.5 points.
     points_a: float
     points_b: float
     games: int
-    #: `waiting` for other matches, `open`, or `over`
+    #: One of: `waiting` (for other matches), `open`, `over`.
     status: str
-    #: empty while it is open, and for a draw
+    #: Empty if the match is still open or was drawn.
     winner: str
-    #: why it ended without its games, or not by them alone
+    #: An explanation if the match was not decided by its games only.
     note: str
 
 
 class Place(Struct, frozen=True):
-    """A player's place. `points` are those of matches: one for a win, a half for a draw."""
+    """One player's position in the standings. `points` are match points: 1 for a win and 0.5 for a draw."""
 
     place: int
     player: str
@@ -70,19 +70,20 @@ class Place(Struct, frozen=True):
     won: int
     drawn: int
     lost: int
-    #: points of the opponents: what counts between players with as many points
+    #: The points of the player's opponents, used as a tie-breaker.
     opponents: float
     game_points: float
     games: int
-    #: distance from the mean of the field and half of its 95 % interval; null while not all have met, also over others
+    #: Elo relative to the mean of all players, and the half-width of its 95 % confidence interval. Null until all
+    #: players are connected by games, directly or through other players.
     elo: float | None
     elo_error: float | None
-    #: why the player is out
+    #: Why the player is out of the tournament.
     note: str
 
 
 class Tournament(Struct, frozen=True):
-    """`status` is running, completed, cancelled or abandoned. `names` are short names of the players."""
+    """A tournament. `status` is running, completed, cancelled or abandoned. `names` holds the players' short names."""
 
     tournament_id: str
     config: str
@@ -92,7 +93,7 @@ class Tournament(Struct, frozen=True):
     reason: str
     description: str
     games: int
-    #: without those in which somebody has no opponent
+    #: Excludes byes.
     matches_done: int
     matches: list[MatchView]
     standings: list[Place]
@@ -115,19 +116,19 @@ class TournamentLine(Struct, frozen=True):
 
 
 class TournamentList(Struct, frozen=True):
-    """Newest first."""
+    """A page of tournaments, newest first."""
 
     tournaments: list[TournamentLine]
     next: str
 
 
 class MatchGames(Games, frozen=True, kw_only=True):
-    """Games of two players of a tournament, who are to play each other now. `winner` is one of them, or `draw`."""
+    """Externally played games to record for an open tournament match. `winner` is one of the players, or `draw`."""
 
     tournament_id: GauntletId
     a: Id
     b: Id
-    #: left out: the match that these two have to play
+    #: Default: the open match between these two players.
     match: Annotated[str, Meta(max_length=32)] = ""
 
 

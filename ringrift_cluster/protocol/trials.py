@@ -1,4 +1,4 @@
-"""One run of a template, as it happens."""
+"""API types for a trial run of a job template, and for the events that it streams."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from statemachine.types import Id
 
 
 class Try(Struct, frozen=True, forbid_unknown_fields=True):
-    #: as in the setting template/NAME
+    #: The template, in the format of a template/NAME setting.
     template: Raw
-    #: this node when left out
+    #: Default: the node that receives the request.
     node_id: Id | None = None
     params: dict[str, str] = {}
-    #: name to path, on the node that tries it
+    #: The path of each input on the node that runs the trial, by input name.
     inputs: dict[str, str] = {}
     config: Annotated[str, Meta(max_length=64)] = ""
-    #: it is ended then, as the cluster would; 0: it ends by itself
+    #: Stop the process after this time, as the cluster stops a job. 0 lets it run to completion.
     stop_after_seconds: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
-    #: from SIGTERM to SIGKILL, when the template does not say
+    #: Time between SIGTERM and SIGKILL, unless the template specifies it.
     grace_seconds: Annotated[float, Meta(ge=0, le=3_600)] = 60.0
 
 
 class Started(Struct, frozen=True, tag="started"):
     node_id: str
-    #: on that node; it stays until the next trial there
+    #: The trial's directory on that node. It is kept until the node's next trial.
     folder: str
     argv: tuple[str, ...]
 
@@ -37,7 +37,7 @@ class Advanced(Struct, frozen=True, tag="progress"):
 
 
 class Ended(Struct, frozen=True, tag="ended"):
-    """What the executor saw, and the last lines of what the program printed."""
+    """The report of a finished trial run, and the last lines of the process's output."""
 
     report: Report
     stdout: str
@@ -45,7 +45,7 @@ class Ended(Struct, frozen=True, tag="ended"):
 
 
 class NotTried(Struct, frozen=True, tag="not_tried"):
-    """Nothing could be run."""
+    """The trial run could not be started."""
 
     detail: str
 

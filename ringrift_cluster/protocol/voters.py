@@ -1,4 +1,4 @@
-"""The leader, the voters and the feature level."""
+"""API types for the Raft leader, the voters and the feature level."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ class Leader(Struct, frozen=True):
 
 
 class VoterRow(Struct, frozen=True):
-    """One voter. State: voter, silent, excluded, catching up.
+    """One voter. `state` is `voter`, `silent` (unreachable), `excluded` or `catching up`.
 
-    Without a leader: answers (it was asked itself), heard (by a voter that answers), silent. `detail` says more.
+    If there is no leader, `state` is `answers` (responded directly), `heard` (reachable from a voter that responded) or
+    `silent`. `detail` gives more information.
     """
 
     node_id: str
@@ -38,7 +39,7 @@ class VoterRow(Struct, frozen=True):
 
 
 class VoterList(Struct, frozen=True):
-    """The list in effect; `index` is the entry that made it so. `note` says that there is no leader, and why."""
+    """The current voters. `index` is the Raft log entry that set them. If there is no leader, `note` explains why."""
 
     voters: list[VoterRow]
     index: int
@@ -51,7 +52,7 @@ class VoterChange(Requested, frozen=True, kw_only=True):
 
 
 class VotersChanged(Struct, frozen=True):
-    """The voters after the change, the entry that made it, and a sentence when that deserves a thought."""
+    """The voters after a membership change, the index of its Raft log entry, and a warning if one applies."""
 
     voters: list[str]
     index: int
@@ -59,7 +60,7 @@ class VotersChanged(Struct, frozen=True):
 
 
 class Transfer(Struct, frozen=True, forbid_unknown_fields=True):
-    #: a voter; the most up-to-date one when left out
+    #: The voter that becomes the leader. Default: the most up-to-date voter.
     target: Id | None = None
 
 
@@ -68,21 +69,21 @@ class Transferred(Struct, frozen=True):
 
 
 class FeatureLevel(Struct, frozen=True):
-    #: the cluster's
+    #: The cluster's current feature level.
     level: int
-    #: the newest one that the asked node's release supports
+    #: The highest level that the responding node's release supports.
     supported: int
-    #: the nodes that must be upgraded or removed before the level can be raised by one
+    #: The nodes that must be upgraded or removed before the level can be raised by one.
     not_ready: list[NotReady]
 
 
 class Raise(Struct, frozen=True, forbid_unknown_fields=True):
-    #: one above the present level; the present one changes nothing
+    #: Must be one above the current level. Requesting the current level has no effect.
     level: Annotated[int, Meta(ge=1, le=1000)]
 
 
 class Learner(Struct, frozen=True):
-    """A log that may become a voter's: where it is reached, and its name."""
+    """The addresses and the Raft log ID of a node that is ready to be added as a voter."""
 
     raft: str
     url: str
@@ -90,13 +91,13 @@ class Learner(Struct, frozen=True):
 
 
 class LearnFor(Struct, frozen=True, forbid_unknown_fields=True):
-    """The cluster that asks."""
+    """Identifies the cluster that wants to add this node as a voter."""
 
     cluster_id: Annotated[str, Meta(max_length=128)]
 
 
 class RaftStatus(Struct, frozen=True):
-    """`cluster_health` is healthy (all voters), partial (a quorum) or unavailable, as this node sees it."""
+    """This node's view of Raft. `cluster_health` is healthy (all voters up), partial (a quorum) or unavailable."""
 
     node_id: str
     raft_enabled: bool
@@ -115,8 +116,8 @@ class RaftStatus(Struct, frozen=True):
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of `host:port`; brackets around an IPv6 host are taken off."""
+    """Split `host:port` into host and port, removing the brackets around an IPv6 host."""
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65535:
-        raise ValueError(f"{address!r} is not an address of the form host:port")
+        raise ValueError(f"invalid address {address!r}; expected host:port")
     return host.strip("[]"), int(port)

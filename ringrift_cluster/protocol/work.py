@@ -1,4 +1,4 @@
-"""The queue: items, claims, and what they come to."""
+"""API types for the work queue: work items, claims and their results."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from statemachine.types import HEX_OR_NOTHING, Id, Needs, Priority, Short
 
 
 class NewInput(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A file that is there, by its digest, or one that another item makes."""
+    """An input of a work item: either an existing artifact, identified by digest, or an output of another item."""
 
     name: Id
     digest: Annotated[str, Meta(pattern=HEX_OR_NOTHING)] = ""
-    #: the item that makes it; it is an input when that has completed
+    #: The work item that produces the input. The input is available when that item has completed.
     work: Annotated[str, Meta(max_length=128)] = ""
-    #: path or kind of that item's output; empty: the first one
+    #: The path or kind of that item's output. Default: its first output.
     output: Short = ""
 
 
 class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """An item to queue. Without `work_id` one is made; with it, adding the same item again adds no second."""
+    """A work item to queue. If `work_id` is set, resubmitting the item is idempotent; otherwise an ID is generated."""
 
     work_type: Id
     work_id: Id | None = None
-    #: the config key, or an object of parameters that may name `board_type` and `num_players`
+    #: The game config key, or an object of parameters that may include `board_type` and `num_players`.
     config: Config = ""
     board_type: Short = ""
     num_players: Annotated[int, Meta(ge=0, le=8)] = 0
@@ -39,14 +39,14 @@ class NewWork(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     params: dict[Short, Scalar] = {}
     inputs: tuple[NewInput, ...] = ()
     depends_on: tuple[Id, ...] = ()
-    #: left out: what the template says, or one CPU slot
+    #: Default: the template's resource needs, or one CPU slot.
     needs: Needs | None = None
     max_attempts: Annotated[int, Meta(ge=1, le=100)] = 3
-    #: how long an attempt may run; 0 is the setting of its type
+    #: Maximum run time of one attempt. 0 uses the setting for the work type.
     timeout_seconds: Seconds = 0
-    #: how long it may wait before it expires; 0 is for ever
+    #: Maximum time in the queue before the item expires. 0 means no limit.
     ttl_seconds: Seconds = 0
-    #: at most one unfinished item at a time under this name
+    #: A uniqueness key. At most one unfinished item can have the same key.
     unique: Short = ""
 
 
@@ -55,23 +55,23 @@ class NewItems(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Added(Struct, frozen=True, omit_defaults=True):
-    """`status` is added or rejected; a rejected item says its code and why."""
+    """The result for one submitted item. `status` is added or rejected; a rejected item has a `code` and a `detail`."""
 
     status: str
     work_id: str
     work_type: str
     priority: int
     config: str = ""
-    #: it was there already, with the same content
+    #: True if an identical item already existed.
     repeat: bool = False
     code: str = ""
     detail: str = ""
-    #: what may be a mistake: parameters that its template does not name, a config without settings
+    #: A warning about possible mistakes, such as parameters that the template does not use or an unknown config.
     note: str = ""
 
 
 class AddedItems(Struct, frozen=True):
-    """One result for each item, in their order."""
+    """One result per submitted item, in request order."""
 
     status: str
     count: int
@@ -81,19 +81,19 @@ class AddedItems(Struct, frozen=True):
 
 
 class Claim(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What a worker asks for. A repeat of the same `claim_id` is answered with the same items."""
+    """An external worker's request for work items. A retry with the same `claim_id` returns the same items."""
 
     node_id: Id
     claim_id: Id | None = None
     work_types: tuple[Id, ...] = ()
-    #: another name for `work_types`
+    #: Alias of `work_types`.
     capabilities: tuple[Id, ...] = ()
     configs: tuple[Id, ...] = ()
     max_items: Annotated[int, Meta(ge=1, le=256)] = 1
 
 
 class Grant(Struct, frozen=True):
-    """An item bound to the worker, and the fence that every report about it must carry."""
+    """A work item assigned to a worker. Every report about the item must include the fencing token `fence`."""
 
     job: str
     fence: int
@@ -101,17 +101,17 @@ class Grant(Struct, frozen=True):
     work_type: str
     config: str
     params: dict[str, str]
-    #: name to digest
+    #: The digest of each input, by input name.
     inputs: dict[str, str]
     attempt: int
     lease_ms: int
     timeout_ms: int
-    #: the same as `work`
+    #: Alias of `work`.
     work_id: str = ""
 
 
 class Claimed(Struct, frozen=True):
-    """`status` is claimed or no_work_available; `work` is the first of `items`."""
+    """The result of a claim. `status` is claimed or no_work_available, and `work` is the first entry of `items`."""
 
     status: str
     claim_id: str
@@ -131,43 +131,43 @@ class Retry(Requested, frozen=True, kw_only=True):
 
 
 class PendingPage(Page, frozen=True, kw_only=True):
-    work_type: Annotated[str, Meta(max_length=128, description="Only items of this type.")] = ""
+    work_type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
 
 
 class PendingItems(Struct, frozen=True):
     items: list[Work]
-    #: pending items altogether
+    #: Total number of pending items.
     total: int
 
 
 class WorkFilter(Cursor, frozen=True, kw_only=True):
-    status: Annotated[str, Meta(max_length=128, description="One or more statuses, separated by commas.")] = ""
-    work_type: Annotated[str, Meta(max_length=128, description="Only items of this type.")] = ""
-    config: Annotated[str, Meta(max_length=64, description="Only items of this game config.")] = ""
+    status: Annotated[str, Meta(max_length=128, description="Filter by one or more comma-separated statuses.")] = ""
+    work_type: Annotated[str, Meta(max_length=128, description="Filter by work type.")] = ""
+    config: Annotated[str, Meta(max_length=64, description="Filter by game config.")] = ""
 
 
 class WorkItems(Struct, frozen=True):
-    """`next` is the cursor of the following page, empty at the end; a page may be short before it."""
+    """A page of work items. `next` is the cursor of the next page, and is empty on the last. Any page may be short."""
 
     items: list[Work]
     next: str
 
 
 class WorkView(Struct, frozen=True):
-    """An item, why it is where it is, its present or last job, and its last attempts, newest first."""
+    """A work item, the reason for its status, its current or last job, and its recent jobs, newest first."""
 
     work: Work
     why: Why
     job: Job | None
     jobs: list[Job]
-    #: the code, games and machine time of its present or last job
+    #: The code version, games and machine time of the current or last job.
     derivation: Derivation | None = None
-    #: what people call the models that are named here, by their digests
+    #: The short display names of the models in this response, by digest.
     names: dict[str, str] = {}
 
 
 class QueueStatus(Struct, frozen=True):
-    """Counters, the first pending items and the items that are claimed or running."""
+    """Queue counters, the first pending items, and the items that are claimed or running."""
 
     total_items: int
     by_status: dict[str, int]
