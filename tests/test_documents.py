@@ -333,8 +333,8 @@ def test_the_checks_of_this_file_notice_what_they_look_for(tmp_path: Path) -> No
     assert wrong == ["no option '--no-such'", "no command 'fly'", "no option '--fast'"]
     assert wrong_in(["status", "too", "many"]) == "2 arguments"
     assert wrong_in(["status", "--api"]) == "--api without its value"
-    assert [wrong_in(words) for words in command_lines("`matches void M` `matches void` `voters fly v1`")] == [
-        "--reason is left out", "", "no command 'fly'"
+    assert [wrong_in(words) for words in command_lines("`raft verify --json` `raft verify` `voters fly v1`")] == [
+        "--data-dir is left out", "", "no command 'fly'"
     ]  # fmt: skip
     assert broken_links(page, "[x](page.md#a-title) [y](#nowhere) [z](none.md) [w](https://a)") == [
         "#nowhere", "none.md#"

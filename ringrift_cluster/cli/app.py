@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
+from contextlib import suppress
+from copy import copy
 from functools import partial
 from importlib import import_module
 from io import TextIOWrapper
@@ -14,18 +17,18 @@ import click
 
 from executors.text.suggestions import similar
 from ringrift_cluster import __version__
-from ringrift_cluster.cli.core.command import Command, Group
-from ringrift_cluster.compat import names as old_names
+from ringrift_cluster.cli.core.command import AliasedOption, Command, Group
+from ringrift_cluster.compat import cli_names
 
 #: the commands under each heading of `--help`: what it says of them, the module in `commands` and the name there
 COMMANDS = {
     "See what happens": {
         "status": ("Is all well? Alarms, games so far, champions.", "status", "status"),
-        "peers": ("The nodes: which are alive, busy, idle or drained.", "peers", "peers"),
+        "nodes": ("The nodes: which are alive, busy, idle or drained.", "peers", "app"),
         "why": ("Why does a node idle, or an item wait?", "why", "why"),
         "doctor": ("Check this machine or a node, and show how to fix it.", "doctor", "doctor"),
-        "jobs": ("What runs now, and on which node.", "work", "jobs"),
-        "logs": ("What the program of a job or an item printed.", "work", "logs"),
+        "jobs": ("What runs now, and on which node.", "jobs", "app"),
+        "logs": ("What the program of a job or an item printed.", "jobs", "logs"),
         "losses": ("How a config's trainings went, and files for TensorBoard.", "losses", "losses"),
         "events": ("What happened; -i: promotions, failures, nodes, settings.", "events", "events"),
         "history": ("What we played on a day; ratings, disks and GPUs over time.", "history", "history"),
@@ -41,6 +44,7 @@ COMMANDS = {
     "Compare models": {
         "elo": ("Ratings: which model is best.", "elo", "elo"),
         "models": ("Trained models: list, get one, where it comes from, promote, undo a promotion.", "models", "app"),
+        "games": ("List, replay and import games, or play against a model.", "games", "app"),
         "gauntlet": ("Test a candidate against the champion.", "gauntlets", "app"),
         "abtest": ("Which of two players is stronger, and by how much?", "abtests", "app"),
         "branch": ("Learn in another way beside a config: does it get better?", "branches", "app"),
@@ -62,7 +66,6 @@ COMMANDS = {
         "demo": ("Try it: a whole cluster on this machine.", "serve", "demo"),
         "serve": ("Run a node on this machine.", "serve", "serve"),
         "fleet": ("Make a cluster over SSH; add and update machines.", "fleet.group", "app"),
-        "games": ("Add games that you have to a config.", "games", "app"),
         "examples": ("Print a settings file, systemd unit, alerts, boards.", "examples", "examples"),
         "settings": ("How much is played: `settings change config/X weight=20`.", "settings", "app"),
         "token": ("Who may do what: API tokens.", "tokens", "app"),
@@ -87,8 +90,39 @@ Begin with `demo`, which needs one machine, or with `fleet create`. Of a cluster
 names what is wrong. `COMMAND --help` says more."""
 EXIT_CODES = (
     "Exit codes: 0 done, 1 refused by the cluster, 2 wrong command line or settings, 3 no node answered or the"
-    " cluster cannot now, 4 outcome unknown, 5 not found, 6 a check of `doctor` failed."
+    " cluster cannot now, 4 outcome unknown, 5 not found, 6 a check of `doctor` failed, 141 output pipe closed."
 )
+#: The status that a shell reports for a process killed by SIGPIPE.
+EXIT_BROKEN_PIPE = 141
+#: Verbs that kubectl users type before the resource.
+VERBS = ("get", "describe", "list", "show")
+
+
+def _hidden(command: click.Command) -> click.Command:
+    alias = copy(command)
+    alias.hidden = True
+    return alias
+
+
+def _load(name: str, module: str, attribute: str) -> click.Command:
+    """Import a top-level command and add its aliases. A group without a subcommand runs its `list` command."""
+    target = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), attribute)
+    command = target if isinstance(target, click.Command) else Command(name, target)
+    subcommands = command.commands if isinstance(command, Group) else {}
+    for path, flags in cli_names.OPTIONS.items():
+        parent, _, child = path.partition(" ")
+        if parent == name:
+            for param in (subcommands[child] if child else command).params:
+                for alias, flag in flags.items():
+                    if flag in param.opts and isinstance(param, AliasedOption):
+                        param.add_alias(alias)
+    for alias, path in cli_names.COMMANDS.items():
+        if alias.startswith(f"{name} "):
+            subcommands[alias.split()[1]] = _hidden(subcommands[path.split()[1]])
+    listing = subcommands.get("list")
+    if isinstance(command, Group) and listing and not any(param.required for param in listing.params):
+        command.alone("list")
+    return command
 
 
 class Application(Group):
@@ -99,12 +133,36 @@ class Application(Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in self.commands:
-            now = old_names.COMMANDS.get(cmd_name, cmd_name)
-            for _, module, name in (section[now] for section in COMMANDS.values() if now in section):
-                found = getattr(import_module(f"ringrift_cluster.cli.commands.{module}"), name)
-                made = found if isinstance(found, click.Command) else Command(cmd_name, found, hidden=now != cmd_name)
-                self.add_command(made, cmd_name)
+            name = cli_names.COMMANDS.get(cmd_name, cmd_name)
+            for _, module, attribute in (section[name] for section in COMMANDS.values() if name in section):
+                command = _load(name, module, attribute)
+                self.add_command(command if name == cmd_name else _hidden(command), cmd_name)
         return super().get_command(ctx, cmd_name)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if args[0] in VERBS and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {args[0]!r}. Name the resource first: `{self._resource_first(ctx, *args)}`.")
+        return super().resolve_command(ctx, args)
+
+    def _resource_first(self, ctx: click.Context, verb: str, resource: str = "", *rest: str) -> str:
+        """Translate a kubectl-style command such as `get nodes`, or return an example."""
+        resource = cli_names.COMMANDS.get(resource, resource)
+        if resource not in self.list_commands(ctx):
+            return "ringrift-node nodes list"
+        subcommand = "show" if rest and not rest[0].startswith("-") else "list"
+        has_subcommand = subcommand in getattr(self.get_command(ctx, resource), "commands", ())
+        return shlex.join(["ringrift-node", resource, *([subcommand] if has_subcommand else []), *rest])
+
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except BrokenPipeError:
+            # Python flushes stdout at exit, which would fail again.
+            with suppress(OSError):
+                os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+            ctx.exit(EXIT_BROKEN_PIPE)
 
     def meant(self, word: str, ctx: click.Context) -> list[str]:
         """Those that are spelt nearly so, else those of which the help says something with the word."""
@@ -163,7 +221,10 @@ def __getattr__(name: str) -> Any:
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     made = application()
-    for command in (*made.list_commands(click.Context(made)), *old_names.COMMANDS):
+    for command in (
+        *made.list_commands(click.Context(made)),
+        *(alias for alias in cli_names.COMMANDS if " " not in alias),
+    ):
         made.get_command(click.Context(made), command)
     globals()["app"] = made
     return made

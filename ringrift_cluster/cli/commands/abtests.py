@@ -47,7 +47,9 @@ def start(
 
 
 @app.command("show")
-def show(call: CliCall, test_id: Annotated[str, Argument(help="The test; the newest one when left out.")] = "") -> None:
+def show(
+    call: CliCall, test_id: Annotated[str, Argument(help="The test; the newest one when left out.", ids="abtest")] = ""
+) -> None:
     """Show how much stronger the first player is, by now."""
     call.emit(call.client.abtest(test_id), _test_lines)
 
@@ -87,6 +89,10 @@ def listing(
 
 
 @app.command("cancel")
-def cancel(call: CliCall, test_id: Annotated[str, Argument(help="The test.")], reason: Reason = "") -> None:
+def cancel(
+    call: CliCall,
+    test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
+    reason: Reason = "",
+) -> None:
     """End a test. Games that were counted stay in the ratings."""
     call.emit(call.client.abtest_cancel(test_id, reason), outcome_line(f"{test_id} is cancelled"))

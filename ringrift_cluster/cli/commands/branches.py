@@ -9,6 +9,7 @@ import click
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
+    DEFAULT_REASON,
     EXIT_NOT_FOUND,
     CliCall,
     Config,
@@ -63,7 +64,7 @@ def start(
     name: Annotated[str, Argument(help="What it shall be called; as a config it is CONFIG.NAME.")],
     changes: Annotated[
         list[str] | None,
-        Argument(help="FIELD=VALUE as `settings get config/CONFIG` has them, such as initial.params.channels=96."),
+        Argument(help="FIELD=VALUE as `settings show config/CONFIG` has them, such as initial.params.channels=96."),
     ] = None,
     version: Annotated[
         str, Option(help="The version of the project's code that it runs: first digits of a commit.", names="version")
@@ -215,8 +216,8 @@ def _champion(run: BranchRun) -> str:
     return f"g{run.generation} {short(run.champion)}" if run.champion else "none yet"
 
 
-@app.command("take-over")
-def take_over(call: CliCall, config: Config, name: Name, reason: Reason) -> None:
+@app.command("promote")
+def promote(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Have a config go on with what a branch has.
 
     That is its settings, its version of the code, its champion and its games.
@@ -225,8 +226,8 @@ def take_over(call: CliCall, config: Config, name: Name, reason: Reason) -> None
     call.emit(done, lambda done: _moved_lines(done, config, f"with what {done.branch} has"))
 
 
-@app.command("take-back")
-def take_back(call: CliCall, config: Config, name: Name, reason: Reason) -> None:
+@app.command("rollback")
+def rollback(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """Give a config back what it had before it took over a branch."""
     done = call.client.branch_take_back(config, name, reason)
     call.emit(done, lambda done: _moved_lines(done, config, f"as before it took over {done.branch}"))
@@ -241,8 +242,8 @@ def _moved_lines(done: BranchMoved, config: str, how: str) -> Iterable[Printable
         yield f"the code version changed for every config that uses the project {project}"
 
 
-@app.command("end")
-def end(call: CliCall, config: Config, name: Name, reason: Reason) -> None:
+@app.command("cancel")
+def cancel(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
     """End a branch with its other runs, or one of these. Models and games stay."""
     call.emit(call.client.branch_end(config, name, reason), _ended_lines)
 

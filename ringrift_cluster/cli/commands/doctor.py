@@ -21,7 +21,9 @@ EXIT_CHECK_FAILED = 6
 def doctor(
     call: CliCall,
     node: Annotated[str | None, Argument(help="A node or SSH host; without it, this machine.", names="node")] = None,
-    config: Annotated[Path | None, Option(help="This machine: the settings file, as for `serve`.")] = None,
+    config: Annotated[
+        Path | None, Option("--config-file", help="This machine: the settings file, as for `serve`.")
+    ] = None,
     data_dir: Annotated[Path | None, Option(help="This machine: the data directory, as for `serve`.")] = None,
     cluster: Annotated[str | None, Option(help="This machine: the voters, as for `serve`.")] = None,
     python: Annotated[str | None, Option(help="This machine: test this interpreter and its torch.")] = None,
@@ -34,7 +36,9 @@ def doctor(
     if node is None:
         report = _examine_machine(config, {"data_dir": data_dir, "cluster": cluster}, python)
     elif any(option is not None for option in (config, data_dir, cluster, python)):
-        raise fail("--config, --data-dir, --cluster and --python apply to this machine; omit them or NODE.", EXIT_USAGE)
+        raise fail(
+            "--config-file, --data-dir, --cluster and --python apply to this machine; omit them or NODE.", EXIT_USAGE
+        )
     else:
         report = call.client.doctor(node)
     call.emit(report, _lines)

@@ -14,6 +14,7 @@ from executors.engines import positions
 from executors.game_records import importer
 from ringrift_cluster.cli.commands.play import play
 from ringrift_cluster.cli.commands.removals import remove_games
+from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
@@ -61,8 +62,10 @@ def add(
         list[Path], Argument(help="SQLite databases, JSON lines, or what the config's selfplay program writes.")
     ],
     games: Annotated[int, Option(help="How many games a file has where that cannot be found out.", min=0)] = 0,
+    force: ForceConfig = False,
 ) -> None:
     """Bring games that you have into the training of a config. They count as if they had been played now."""
+    refuse_mistyped_configs(call.client, [config], force=force)
     rules, seen = _rules(call.client, config), set[bytes]()
     added = [_add(call.client, config, file.expanduser(), rules, seen, games) for file in files]
     total = sum(one.games for one in added)
@@ -85,7 +88,7 @@ def list_(
     call.emit_list(page, "digest games model name created=created_at_ms:ago", cells, note=note, config=config)
 
 
-@app.command("show")
+@app.command("show", watchable=False)
 def show(
     call: CliCall,
     config: Config,

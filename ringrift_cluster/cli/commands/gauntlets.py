@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated
 
-from ringrift_cluster.cli.core.command import Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Config, Limit, OfConfig
+from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, Config, Limit, OfConfig, fail
+from ringrift_cluster.cli.core.id_prefixes import all_pages, expand
 from ringrift_cluster.cli.render.output import start_lines
 from ringrift_cluster.cli.render.table import Cells
-from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletRun, Statistic, Thoroughness
+from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, GauntletRun, Statistic, Thoroughness
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.tallies import games_of, score_of
 
 app = Group(help="Tests of a candidate against its champion.")
 
+COLUMNS = (
+    "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95_% note"
+)
 
-@app.command("run")
-def run_gauntlet(
+
+@app.command("start")
+def start(
     call: CliCall,
     config: Config,
     mode: Annotated[
@@ -40,11 +44,11 @@ def run_gauntlet(
     )
     done = call.client.gauntlet_run(wanted)
     name, status = done.result["gauntlet"], done.result["status"]
-    call.emit(done, lambda _: start_lines(name, status, "", f"gauntlet results --config {config}"))
+    call.emit(done, lambda _: start_lines(name, status, "", f"gauntlet show {name}"))
 
 
-@app.command("results")
-def results(
+@app.command("list")
+def listing(
     call: CliCall,
     config: OfConfig = "",
     status: Annotated[str, Option(help="running, accepted, rejected, inconclusive, superseded or abandoned.")] = "",
@@ -52,19 +56,29 @@ def results(
 ) -> None:
     """List gauntlets, newest first."""
     found = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
-    columns = (
-        "gauntlet=spec.gauntlet config=spec.config status when:ago candidate=spec.candidate opponent=spec.opponent "
-        "games won-drawn-lost elo 95_% note"
-    )
-    call.emit_list(found, columns, _cells(found.readings), config=config)
+    call.emit_list(found, COLUMNS, _cells(found), config=config)
 
 
-def _cells(readings: Mapping[str, Statistic]) -> Cells:
+@app.command("show")
+def show(call: CliCall, gauntlet_id: Annotated[str, Argument(help="The gauntlet ID, or a unique prefix.")]) -> None:
+    """Show the result of one gauntlet."""
+    gauntlet_id = expand(call.client, "gauntlet", gauntlet_id)
+    for page in all_pages(call.client.gauntlet_results, GauntletFilter):
+        if rows := [row for row in page.gauntlets if row.spec.gauntlet == gauntlet_id]:
+            readings = {name: reading for name, reading in page.readings.items() if name == gauntlet_id}
+            call.emit_list(GauntletList(rows, "", readings, page.names), COLUMNS, _cells(page))
+            return
+    raise fail(f"the gauntlet {gauntlet_id!r} does not exist; see `ringrift-node gauntlet list`.", EXIT_NOT_FOUND)
+
+
+def _cells(page: GauntletList) -> Cells:
     def reading(row: Gauntlet) -> Statistic | None:
         """How much stronger the candidate was, and the interval in which the truth is."""
-        return readings.get(row.spec.gauntlet) if row.tally else None
+        return page.readings.get(row.spec.gauntlet) if row.tally else None
 
     return {
+        "candidate": lambda row: page.names.get(row.spec.candidate, row.spec.candidate),
+        "opponent": lambda row: page.names.get(row.spec.opponent, row.spec.opponent),
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "games": lambda row: games_of(row.tally),
         "won-drawn-lost": lambda row: "-".join(map(str, score_of(row.tally))),

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, Limit, OfConfig, Reason, fail
+from ringrift_cluster.cli.core.context import DEFAULT_REASON, EXIT_USAGE, CliCall, Limit, OfConfig, Reason, fail
 from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.output import outcome_line
@@ -34,10 +34,10 @@ def matches(
 @app.command("void")
 def void(
     call: CliCall,
-    reason: Reason,
     match: Annotated[str, Argument(help="The match's id.")] = "",
     node: Annotated[str, Option(help="Instead of one match, all that this node reported.")] = "",
     since: Annotated[str, Option(help="Of these only the ones counted since then: 90s, 30m, 12h or 7d ago.")] = "",
+    reason: Reason = DEFAULT_REASON,
 ) -> None:
     """Take a match, or those of a node, out of the ratings. Voiding them again changes nothing."""
     if bool(match) == bool(node) or (since and not node):

@@ -8,8 +8,10 @@ from typing import Annotated
 
 import msgspec
 
+from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
+    DEFAULT_REASON,
     EXIT_NOT_FOUND,
     EXIT_USAGE,
     CliCall,
@@ -48,11 +50,8 @@ app = Group(help="Trained models.")
 def model_list(call: CliCall, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
     """List models, newest first, as `models` alone does."""
     found = call.client.models(ModelFilter(config=config, status=status, limit=limit))
-    columns = "model=digest config generation status made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
+    columns = "config generation status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
     call.emit_list(found, columns, {"evidence": _evidence}, config=config)
-
-
-app.alone("list")
 
 
 def _evidence(row: Model) -> str:
@@ -77,7 +76,7 @@ def _named(words: list[str]) -> tuple[str, str]:
     return (words[0] if words[1:] else ""), words[-1]
 
 
-@app.command("show")
+@app.command("show", config_first=True)
 def show(call: CliCall, model: Named) -> None:
     """Show where a model comes from, and why it was promoted.
 
@@ -126,7 +125,7 @@ def _result(test: Gauntlet, names: dict[str, str]) -> str:
     return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost ({test.spec.gauntlet})"
 
 
-@app.command("keep")
+@app.command("keep", config_first=True)
 def keep(call: CliCall, model: Named) -> None:
     """Keep a model and what making it again needs.
 
@@ -135,7 +134,7 @@ def keep(call: CliCall, model: Named) -> None:
     _keep(call, model, keep=True)
 
 
-@app.command("release")
+@app.command("release", config_first=True)
 def release(call: CliCall, model: Named) -> None:
     """Keep a model no longer than others."""
     _keep(call, model, keep=False)
@@ -155,7 +154,7 @@ def _kept(value: ModelView) -> Iterable[str]:
         yield f"it cannot be made again: {value.missing}"
 
 
-@app.command("reproduce")
+@app.command("reproduce", config_first=True)
 def reproduce(
     call: CliCall,
     model: Named,
@@ -195,11 +194,15 @@ def get(
 
 @app.command("add")
 def add(
-    call: CliCall, config: Config, file: Annotated[Path, Argument(help="The file of a model that was made elsewhere.")]
+    call: CliCall,
+    config: Config,
+    file: Annotated[Path, Argument(help="The file of a model that was made elsewhere.")],
+    force: ForceConfig = False,
 ) -> None:
     """Bring a model into the cluster. It is a candidate, and is tested like one that was trained here."""
     if not file.is_file():
         raise fail(f"{file} is no file.", EXIT_USAGE)
+    refuse_mistyped_configs(call.client, [config], force=force)
     digest = call.client.upload(file, kind="model", config=config)
     row = call.client.model(digest).model
     call.emit(row, lambda found: [f"{short(found.digest)} is {found.status} g{found.generation} of {config}"])
@@ -216,7 +219,7 @@ def promote(
             names="model",
         ),
     ],
-    reason: Reason,
+    reason: Reason = DEFAULT_REASON,
 ) -> None:
     """Make a model the champion, whatever the result of its tests.
 
@@ -227,11 +230,10 @@ def promote(
 
 
 @app.command("rollback")
-@app.command("undo", hidden=True)
 def rollback(
     call: CliCall,
     config: Config,
-    reason: Reason = "an operator wanted it",
+    reason: Reason = DEFAULT_REASON,
     model: Annotated[
         str,
         Argument(

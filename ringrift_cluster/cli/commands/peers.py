@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated
 
 import msgspec
 from click.exceptions import Exit
 
 from ringrift_cluster.cli.commands.gpus import gpus_app
-from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.commands.why import lines_of
+from ringrift_cluster.cli.core.command import Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_INTERRUPTED,
     EXIT_REFUSED,
@@ -23,10 +24,10 @@ from ringrift_cluster.cli.core.context import (
 from ringrift_cluster.cli.core.durations import seconds
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.output import outcome_line, print_text
-from ringrift_cluster.cli.render.table import Cells
+from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.client import Client, Unavailable, Unreachable
 from ringrift_cluster.client.errors import Conflict
-from ringrift_cluster.protocol.peers import PeerFilter
+from ringrift_cluster.protocol.peers import PeerFilter, PeerView
 from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopies
 from statemachine.schema.peers import Peer
@@ -39,7 +40,11 @@ OVERDUE_S = 300.0
 STALLED_S = last_copies.COPY_MS / 1000
 
 
-def peers(call: CliCall, limit: Limit = 1000) -> None:
+app = Group(help="The nodes of the cluster.")
+
+
+@app.command("list")
+def listing(call: CliCall, limit: Limit = 1000) -> None:
     """List all nodes."""
     found = call.client.peers(PeerFilter(limit=limit))
     columns = (
@@ -53,6 +58,19 @@ def peers(call: CliCall, limit: Limit = 1000) -> None:
         "note": _peer_note,
     }
     call.emit_list(found, columns, cells, note=f"{found.alive} alive of {found.total}")
+
+
+@app.command("show")
+def show(call: CliCall, node_id: Node) -> None:
+    """Show one node, and why it does or does not receive jobs."""
+    call.emit(call.client.peer(node_id), _node_lines)
+
+
+def _node_lines(view: PeerView) -> Iterable[Printable]:
+    columns = "node=peer status role slots=facts.cpu_slots gpus release=facts.release address note"
+    yield Table.of([view.peer], columns, {"gpus": lambda row: len(row.facts.gpus), "note": _peer_note})
+    if view.why is not None:
+        yield from lines_of(view.why)
 
 
 def _peer_note(row: Peer) -> str:
@@ -180,7 +198,7 @@ def retire(
     except Conflict as error:
         if not view.peer.draining or (copies.count and not force):
             raise
-        hint = f"if its process has ended, ask again when `ringrift-node peers` shows {node_id} as suspect"
+        hint = f"if its process has ended, ask again when `ringrift-node nodes` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
     call.emit(done, outcome_line(f"{node_id} is no node of the cluster any more"))
     if copies.count:

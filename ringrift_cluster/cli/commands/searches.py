@@ -7,6 +7,7 @@ from typing import Annotated
 
 import msgspec
 
+from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
     EXIT_NOT_FOUND,
@@ -29,7 +30,7 @@ from ringrift_cluster.protocol.work import NewWork
 
 app = Group(help="Searches for the best parameters of a program (CMA-ES).")
 
-Name = Annotated[str, Argument(help="The search.")]
+Name = Annotated[str, Argument(help="The search ID, or a unique prefix.", ids="search")]
 
 
 def range_of(text: str) -> tuple[str, Range]:
@@ -68,12 +69,14 @@ def start(
     target: Annotated[float | None, Option(parser=number, help="End when a value is as good as this.")] = None,
     search_id: Annotated[str | None, Option("--id", help="The id. The same search again starts nothing.")] = None,
     file: Annotated[str | None, Option(help="The whole search in JSON instead: @FILE, or - for stdin.")] = None,
+    force: ForceConfig = False,
 ) -> None:
     """Search for the parameters with the best value."""
     of_heuristic = bool(config) and not (space or template or file)
     if (file is None) == (space is None) and not of_heuristic:
         text = "search start takes --space, --config alone for its heuristic, or --file with a whole search."
         raise fail(text, EXIT_USAGE)
+    refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
         try:
             wanted = decode_json(msgspec.json.Decoder(SearchStart).decode, read_text(file).encode(), SearchStart)
@@ -120,7 +123,7 @@ def listing(call: CliCall, limit: Limit = 50) -> None:
 
 @app.command("show")
 def show(
-    call: CliCall, search: Annotated[str, Argument(help="The search; the newest one when left out.")] = ""
+    call: CliCall, search: Annotated[str, Argument(help="The search; the newest one when left out.", ids="search")] = ""
 ) -> None:
     """Show the best parameters of a search, and its candidates."""
     newest = [] if search else call.client.searches(SearchFilter(limit=1)).searches

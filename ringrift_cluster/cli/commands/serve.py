@@ -60,7 +60,9 @@ def _options() -> Iterator[inspect.Parameter]:
         yield inspect.Parameter(
             name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[kind | None, option]
         )
-    option = Option(help="Settings file (TOML); `examples node.example.toml` has all of them.")
+    option = Option(
+        "--config-file", help="Node configuration file (TOML); `examples node.example.toml` has all of them."
+    )
     yield inspect.Parameter(
         "config", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[Path | None, option]
     )

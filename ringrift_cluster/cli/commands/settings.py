@@ -8,11 +8,13 @@ from typing import Annotated
 import msgspec
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.core.checks import settled_feature_level
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail, name_and_value, read_text
 from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, Conflict, NotFound
+from ringrift_cluster.compat.cli_names import standard_setting, stored_setting
 from ringrift_cluster.config import settings_profiles
 from ringrift_cluster.protocol import setting_fields
 from ringrift_cluster.protocol.base import View
@@ -32,24 +34,27 @@ app = Group(
 By = Annotated[str, Option(envvar=["SUDO_USER", "USER"], help="Who changes it, for people.")]
 
 
-@app.command("get")
-def get(
+@app.command("list")
+def listing(call: CliCall) -> None:
+    """List all cluster settings."""
+    cells = {"setting": lambda row: standard_setting(row.name), "value": lambda row: bytes(row.value).decode()}
+    call.emit_list(call.client.settings(), "setting version by value", cells)
+
+
+@app.command("show")
+def show(
     call: CliCall,
     name: Annotated[str | None, Argument(help="One setting; all of them when left out.", names="setting")] = None,
 ) -> None:
-    """Show cluster settings, as `settings` alone does."""
+    """Show a cluster setting."""
     if name is None:
-        text = {"value": lambda row: bytes(row.value).decode()}
-        call.emit_list(call.client.settings(), "setting=name version by value", text)
+        listing(call)
     else:
-        call.emit(call.client.setting(name), _setting_text)
-
-
-app.alone("get")
+        call.emit(call.client.setting(stored_setting(name)), _setting_text)
 
 
 def _setting_text(value: SettingView) -> Iterable[Printable]:
-    yield f"# {value.name}, version {value.version}{f' by {value.by}' if value.by else ''}"
+    yield f"# {standard_setting(value.name)}, version {value.version}{f' by {value.by}' if value.by else ''}"
     yield msgspec.json.format(bytes(value.value).decode(), indent=2)
 
 
@@ -59,7 +64,7 @@ def set_(
     name: Annotated[
         str,
         Argument(
-            help="Such as timing, limits or template/NAME; `settings get` shows them all.",
+            help="Such as timing, limits or template/NAME; `settings list` shows them all.",
             names="setting",
         ),
     ],
@@ -70,13 +75,13 @@ def set_(
     """Replace a cluster setting. Fields that are left out get their defaults."""
     text = read_text(value)
     if text.startswith("# "):
-        text = text.partition("\n")[2]  # the heading that `settings get` prints
+        text = text.partition("\n")[2]  # the heading that `settings list` prints
     try:
         text_files.parse_json(text)
         encoded = msgspec.Raw(msgspec.json.encode(msgspec.json.decode(text)))
     except (text_files.BadText, *UNDECODABLE) as error:
         raise fail(f"the value is not JSON: {error}.", EXIT_USAGE) from error
-    done = call.client.change_setting(name, encoded, expected_version=expected_version, by=by)
+    done = call.client.change_setting(stored_setting(name), encoded, expected_version=expected_version, by=by)
     call.emit(done, outcome_line(f"{name} is set"))
 
 
@@ -88,7 +93,7 @@ def change(
     by: By = "cli",
 ) -> None:
     """Change fields of a setting, and leave the others as they are."""
-    old = call.client.setting(name, View(consistency=Consistency.LINEARIZABLE))
+    old = call.client.setting(stored_setting(name), View(consistency=Consistency.LINEARIZABLE))
     value = msgspec.json.decode(bytes(old.value))
     for text in fields:
         path, new = name_and_value(text, "the field")
@@ -100,7 +105,7 @@ def change(
             setting_fields.change_field(name, value, path, new)
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
-    done = call.client.change_setting(name, value, expected_version=old.version, by=by)
+    done = call.client.change_setting(old.name, value, expected_version=old.version, by=by)
     call.emit(done, outcome_line(f"{name} is changed: {', '.join(fields)}"))
 
 
@@ -114,7 +119,7 @@ def remove(
 
     The controller then runs with its defaults.
     """
-    call.emit(call.client.remove_setting(name, by=by), outcome_line(f"{name} is removed"))
+    call.emit(call.client.remove_setting(stored_setting(name), by=by), outcome_line(f"{name} is removed"))
 
 
 def _template(client: Client, name: str) -> Template | None:
@@ -143,7 +148,7 @@ def seed(
     """Create the first settings of a new cluster. Existing ones are not changed."""
     made: list[str] = []
     kept: list[str] = []
-    level = call.client.status().feature_level  # also at a node of an earlier release
+    level = settled_feature_level(call.client)
     for name, value in settings_profiles.settings(profile, level).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:

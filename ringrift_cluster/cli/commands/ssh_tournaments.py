@@ -6,12 +6,13 @@ from collections.abc import Iterable
 from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument, Group, Option
-from ringrift_cluster.cli.core.context import CliCall, Params, Reason, name_and_value
+from ringrift_cluster.cli.core.context import CliCall, Limit, Params, Reason, name_and_value
 from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournament,
     SshTournamentCancelled,
+    SshTournamentQuery,
     SshTournamentRun,
     SshTournamentStarted,
 )
@@ -19,7 +20,7 @@ from ringrift_cluster.protocol.ssh_tournaments import (
 app = Group(help="Tournaments on hosts with only an SSH server.")
 
 
-@app.command("run")
+@app.command("start")
 def run(
     call: CliCall,
     run_id: Annotated[str, Argument(help="Its name; the same run again adds nothing.")],
@@ -64,13 +65,23 @@ def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
         yield Table.of(value.items, "item=work_id a b games")
 
 
-@app.command("status")
-def status(call: CliCall, run_id: Annotated[str, Argument(help="The run's name; left out: all runs.")] = "") -> None:
+@app.command("show")
+def show(
+    call: CliCall,
+    run_id: Annotated[str, Argument(help="The run's name; left out: all runs.", ids="ssh-tournament")] = "",
+) -> None:
     """Show how far a run is, what its items wait for, and who won."""
     if run_id:
         call.emit(call.client.ssh_tournament_status(run_id), _tournament_lines)
     else:
-        call.emit_list(call.client.ssh_tournaments(), "run=run_id status items_done items_total")
+        listing(call)
+
+
+@app.command("list")
+def listing(call: CliCall, limit: Limit = 100) -> None:
+    """List SSH tournaments, newest first."""
+    runs = call.client.ssh_tournaments(SshTournamentQuery(limit=limit))
+    call.emit_list(runs, "run=run_id status items_done items_total")
 
 
 def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
@@ -85,7 +96,9 @@ def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
 
 
 @app.command("cancel")
-def cancel(call: CliCall, run_id: Annotated[str, Argument(help="The run's name.")], reason: Reason = "") -> None:
+def cancel(
+    call: CliCall, run_id: Annotated[str, Argument(help="The run's name.", ids="ssh-tournament")], reason: Reason = ""
+) -> None:
     """End a tournament. Running games are stopped, and results that were counted stay."""
     call.emit(call.client.ssh_tournament_cancel(run_id, reason), _cancelled_lines)
 

@@ -66,6 +66,7 @@ def status_lines(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printab
                     *(t.generations, t.promotions, value.champions.get(key, "-")),
                 )
                 for key, t in beside_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
+                if key  # Work items without a config are counted under the empty name.
             ),
         )
 
@@ -80,7 +81,7 @@ def _silence(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
         since = span(value.clock_ms - peer.heard_at_ms)
         yield f"{peer.peer} has been silent for {since}; see `ringrift-node why {peer.peer}`"
     if len(silent) > MAX_SILENT:
-        yield f"{len(silent) - MAX_SILENT} more nodes are silent; `ringrift-node peers` lists them"
+        yield f"{len(silent) - MAX_SILENT} more nodes are silent; `ringrift-node nodes` lists them"
 
 
 def _cluster_problems(value: Status) -> Iterator[str]:

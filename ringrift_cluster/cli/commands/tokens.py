@@ -27,7 +27,7 @@ ROOM_BYTES = 1024
 app = Group(help="API tokens. Needs a token of scope admin, or the configured one.")
 
 
-@app.command("create")
+@app.command("add")
 def create(
     call: CliCall,
     name: Annotated[str, Argument(help="Its name, in lists and in the events of what it is used for.")],

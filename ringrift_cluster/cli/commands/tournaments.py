@@ -61,7 +61,10 @@ def _started_lines(value: TournamentStarted) -> Iterable[Printable]:
 
 @app.command("show")
 def show(
-    call: CliCall, tournament_id: Annotated[str, Argument(help="The tournament; the newest one when left out.")] = ""
+    call: CliCall,
+    tournament_id: Annotated[
+        str, Argument(help="The tournament; the newest one when left out.", ids="tournament")
+    ] = "",
 ) -> None:
     """Show the standings, and the bracket or the matches."""
     call.emit(call.client.tournament(tournament_id), _tournament_lines)
@@ -119,6 +122,10 @@ def listing(
 
 
 @app.command("cancel")
-def cancel(call: CliCall, tournament_id: Annotated[str, Argument(help="The tournament.")], reason: Reason = "") -> None:
+def cancel(
+    call: CliCall,
+    tournament_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="tournament")],
+    reason: Reason = "",
+) -> None:
     """End a tournament. Games that were counted stay in the ratings."""
     call.emit(call.client.tournament_cancel(tournament_id, reason), outcome_line(f"{tournament_id} is cancelled"))

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from ringrift_cluster.cli.core.command import Argument
 from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, EXIT_UNAVAILABLE, CliCall, fail, nearest_names
+from ringrift_cluster.cli.core.id_prefixes import expand
 from ringrift_cluster.cli.render.format import size
 from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.client import Client, ClientError, NotFound
@@ -31,6 +32,8 @@ def _of_item(client: Client, name: str) -> Why:
     try:
         return client.why(name)
     except NotFound as error:
+        if (work_id := expand(client, "item", name)) != name:
+            return client.why(work_id)
         near = nearest_names(client, name, "node", "item")
         raise fail(f"no node and no item is called {name!r}{near}.", EXIT_NOT_FOUND) from error
 

@@ -1,11 +1,9 @@
-"""Commands for work items, jobs and their logs."""
+"""Commands for work items."""
 
 from __future__ import annotations
 
 import re
-from codecs import iterdecode
 from collections.abc import Iterable
-from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,10 +11,11 @@ import msgspec
 from click.exceptions import Exit
 
 from executors.text import files as text_files
+from ringrift_cluster.cli.commands.jobs import jobs_table
 from ringrift_cluster.cli.commands.why import lines_of
+from ringrift_cluster.cli.core.checks import ForceConfig, refuse_mistyped_configs
 from ringrift_cluster.cli.core.command import Argument, Group, Option
 from ringrift_cluster.cli.core.context import (
-    EXIT_NOT_FOUND,
     EXIT_REFUSED,
     EXIT_USAGE,
     CliCall,
@@ -30,15 +29,14 @@ from ringrift_cluster.cli.core.context import (
     note_others,
     read_text,
 )
-from ringrift_cluster.cli.render.format import ago, one_line, pairs, short, span
+from ringrift_cluster.cli.render.format import ago, one_line, pairs, short
 from ringrift_cluster.cli.render.lineage import lines_about
-from ringrift_cluster.cli.render.output import emit_json, outcome_line, print_log, print_text
-from ringrift_cluster.cli.render.table import Cells, Printable, Table
-from ringrift_cluster.client import Client, NotFound
+from ringrift_cluster.cli.render.output import outcome_line
+from ringrift_cluster.cli.render.table import Cells, Printable
+from ringrift_cluster.client import Client
+from ringrift_cluster.compat import cli_names
 from ringrift_cluster.protocol.decoding import decode_values, describe_error
-from ringrift_cluster.protocol.jobs import JobFilter, JobList
 from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems, NewWork, WorkFilter, WorkView
-from statemachine.schema.jobs import Job
 from statemachine.types import HEX, Needs
 
 app = Group(help="The queue of work items.")
@@ -67,6 +65,7 @@ def add(
     work_id: Annotated[str | None, Option("--id", help="The id. Adding the same id again adds nothing.")] = None,
     count: Annotated[int, Option(help="How many such items.", min=1, max=1000)] = 1,
     file: Annotated[str | None, Option(help="Items in JSON, as a list or one a line: @FILE, or - for stdin.")] = None,
+    force: ForceConfig = False,
 ) -> None:
     """Queue one item, several equal ones, or those of a file."""
     if (file is None) == (work_type is None):
@@ -85,6 +84,7 @@ def add(
             priority=priority,
         )
         items = [one] if count == 1 else [_numbered(one, number) for number in range(1, count + 1)]
+    refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
         given = tuple(_input_of(text, config, call.client) for text in input_)
         items = [msgspec.structs.replace(item, inputs=(*item.inputs, *given)) for item in items]
@@ -113,8 +113,8 @@ def _needs_of(text: str) -> Needs | None:
         return None
     fields: dict[str, str | list[str]] = {}
     for name, value in (name_and_value(part.strip(), "--needs") for part in text.split(",")):
-        if name in ("labels", "peers"):
-            fields[name] = [*fields.get(name, ()), value]
+        if (field := cli_names.STORED_NEEDS.get(name, name)) in ("labels", "peers"):
+            fields[field] = [*fields.get(field, ()), value]
         elif name.endswith("_bytes"):
             fields[name] = str(bytes_of(value))
         else:
@@ -245,7 +245,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         if text:
             yield f"  {name:<10} {text}"
     if value.job is not None:
-        yield _jobs_table([value.job], clock_ms)
+        yield jobs_table([value.job], clock_ms)
     if value.jobs and "\n" in (error := value.jobs[0].error.rstrip()):
         yield f"\nerror of {value.jobs[0].job}:\n{error}"
 
@@ -271,72 +271,3 @@ def cancel(call: CliCall, work_id: Item, reason: Reason = "") -> None:
 def retry(call: CliCall, work_id: Item, reason: Reason = "") -> None:
     """Queue an ended item again. It gets all its attempts."""
     call.emit(call.client.work_retry(work_id, reason), outcome_line(f"{work_id} is pending again"))
-
-
-def jobs(
-    call: CliCall,
-    ended: Annotated[bool, Option("--ended", help="Ended jobs too.")] = False,
-    peer: Annotated[str, Option(help="Only jobs of this node.", names="node")] = "",
-    limit: Limit = 100,
-) -> None:
-    """List jobs and their nodes."""
-    found = call.client.jobs(JobFilter(ended=ended, peer=peer, limit=limit))
-    call.emit(found, lambda value: _job_lines(value, call.client.raft_state().clock_ms, limit))
-
-
-def _job_lines(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]:
-    yield _jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
-    yield f"{value.active_total} running in the whole cluster"
-    if value.next or len(value.active_jobs) >= limit:
-        yield "there is more: raise --limit"
-
-
-def _jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
-    return Table.of(
-        rows,
-        "job type=work_type config node=peer wanted=desired actual for counts reason",
-        {"for": lambda row: _since(row, clock_ms), "reason": lambda row: row.error or row.reason or _restarts(row)},
-    )
-
-
-def _restarts(row: Job) -> str:
-    """How often the program of a job was restarted, and its last error."""
-    again = row.restarts
-    return f"restart {again.count} after {again.error_class}: {again.error}" if again else ""
-
-
-def _since(row: Job, clock_ms: int) -> str:
-    end_ms = row.finished_at_ms or clock_ms
-    return span(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
-
-
-def _job_of(client: Client, name: str) -> str:
-    """The last job of the item of this name, or the name itself. Exits with a sentence when the item has none yet."""
-    try:
-        found = client.work(name)
-    except NotFound:
-        return name
-    if not found.jobs:
-        raise fail(f"{name} has no job with a log: {found.why.sentence}.", EXIT_NOT_FOUND)
-    return found.jobs[0].job
-
-
-def logs(
-    call: CliCall,
-    job_id: Annotated[str, Argument(help="The job, or the item whose last job is meant.", names="item")],
-    follow: Annotated[bool, Option("--follow", "-f", help="The whole log, and new text as it is written.")] = False,
-    tail: Annotated[int, Option(help="How many of the last lines.", min=0, max=100_000)] = 200,
-    stream: Annotated[str, Option(help="stdout, stderr, or shim.")] = "stdout",
-) -> None:
-    """Print the log of a job, from the node that has it."""
-    job_id = _job_of(call.client, job_id)
-    chunks = call.client.job_log(job_id, tail=tail, follow=follow, stream=stream)
-    if not (first := next(chunks, b"")) and tail:
-        other = "stdout" if stream == "stderr" else "stderr"
-        print_text(f"ringrift-node: {job_id} has printed nothing to {stream}; see `--stream {other}`", err=True)
-    chunks = chain([first], chunks)
-    if not call.as_json:
-        print_log(chunks)
-        return
-    for text in iterdecode(chunks, "utf-8", "replace"):
-        emit_json({"job": job_id, "text": text})

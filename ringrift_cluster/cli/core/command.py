@@ -6,6 +6,7 @@ import gc
 import inspect
 from collections.abc import Callable
 from contextlib import ExitStack
+from copy import copy
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cached_property, partial
@@ -20,11 +21,33 @@ from executors.text.suggestions import similar
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+#: Read-only commands, which accept `--watch`.
+WATCHABLE = {"list", "show", "status", "why", "pipeline", "schedule", "elo", "cost", "history", "channels"}
+#: Commands whose `--config` option can also be given as the last positional argument.
+CONFIG_LAST = {"list", "add", "start"}
+
+
+class AliasedOption(click.Option):
+    """An option with additional spellings that the help does not show."""
+
+    aliases: tuple[str, ...] = ()
+
+    def add_alias(self, alias: str) -> None:
+        if alias not in self.opts:
+            self.opts.append(alias)
+            self.aliases += (alias,)
+
+    def get_help_record(self, ctx: click.Context) -> tuple[str, str] | None:
+        visible = copy(self)
+        visible.opts = [flag for flag in self.opts if flag not in self.aliases]
+        return click.Option.get_help_record(visible, ctx)
+
 
 class Argument:
     """What a signature cannot say of a positional parameter.
 
     `names` are the kinds of things whose names Tab offers, as in `resource_names.KINDS`; `more` is for click.
+    `ids` is the kind of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`.
     """
 
     made: Callable[..., click.Parameter] = click.Argument
@@ -36,9 +59,11 @@ class Argument:
         max: float | None = None,
         parser: Callable[[str], Any] | None = None,
         names: str = "",
+        ids: str = "",
         **more: Any,
     ) -> None:
         self.flags, self.min, self.max, self.parser, self.more = flags, min, max, parser, more
+        self.ids = ids
         if names:
             more["shell_complete"] = partial(_complete, names)
 
@@ -55,7 +80,7 @@ def _complete(names: str, context: click.Context, param: click.Parameter, begin:
 class Option(Argument):
     """The same for an option. Without flags it is called like its parameter."""
 
-    made = click.Option
+    made = AliasedOption
 
     def named(self, name: str, kind: Any) -> list[str]:
         flag = f"--{name.strip('_').replace('_', '-')}"
@@ -74,11 +99,24 @@ class Command(click.Command):
 
     A parameter that is a dataclass stands for options with the names of its fields, which come last. It is a context
     in which the function runs.
+
+    A game config is accepted both as a positional argument and as `--config`. `config_first` marks a command whose
+    first argument can be a config although it has another name.
     """
 
-    def __init__(self, name: str, function: Callable[..., Any], **more: Any) -> None:
+    def __init__(
+        self,
+        name: str,
+        function: Callable[..., Any],
+        *,
+        config_first: bool = False,
+        watchable: bool = True,
+        **more: Any,
+    ) -> None:
         super().__init__(name, callback=self._run, help=inspect.getdoc(function), **more)
         self._function = function
+        self._config_first = config_first
+        self._watchable = watchable and name in WATCHABLE
         del self.params
 
     @cached_property
@@ -96,14 +134,60 @@ class Command(click.Command):
         own = [one for name, one in self._signature.items() if name not in self._shared]
         for kind in self._shared.values():
             own += inspect.signature(kind, eval_str=True).parameters.values()
-        return [_parameter(one) for one in own]
+        params = [_parameter(one) for one in own]
+        params += self._other_config_form(params)
+        if self._watchable and self._shared:
+            help_text = "Refresh every 2 seconds until interrupted."
+            params.append(click.Option(["--watch", "-w"], is_flag=True, help=help_text))
+        return params
 
-    def _run(self, **given: Any) -> None:
+    def _other_config_form(self, params: list[click.Parameter]) -> list[click.Parameter]:
+        """Return `--config` for a command with a positional config, and the reverse."""
+        arguments = [param for param in params if isinstance(param, click.Argument)]
+        if self._config_first or (arguments and arguments[0].name == "config"):
+            return [click.Option(["config_option", "--config"], hidden=True, expose_value=False)]
+        has_option = any(param.name == "config" for param in params)
+        if has_option and self.name in CONFIG_LAST and all(param.nargs == 1 for param in arguments):
+            argument = Argument(help="The same as --config.", metavar="[CONFIG]", names="config")
+            return [click.Argument(["config_argument"], required=False, **argument.more)]
+        return []
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if any(param.name == "config_option" for param in self.params) and not ctx.resilient_parsing:
+            values, _, _ = self.make_parser(ctx).parse_args(list(args))
+            if isinstance(config := values.get("config_option"), str):
+                args = [config, *args]
+        return super().parse_args(ctx, args)
+
+    def _run(self, *, watch: bool = False, config_argument: str | None = None, **given: Any) -> None:
+        if config_argument is not None:
+            if given["config"] and given["config"] != config_argument:
+                raise click.UsageError(f"Two game configs were given: {config_argument!r} and {given['config']!r}.")
+            given["config"] = config_argument
+        if watch:
+            from ringrift_cluster.cli.core.watch import watch as repeat
+
+            repeat(lambda: self._run_once(**given), as_json=given["as_json"] or given["output_format"] == "json")
+        else:
+            self._run_once(**given)
+
+    def _run_once(self, **given: Any) -> None:
         with ExitStack() as contexts:
             for name, kind in self._shared.items():
                 made = kind(**{one: given.pop(one) for one in inspect.signature(kind).parameters})
                 given[name] = contexts.enter_context(made)
-            self._function(**given)
+            id_kinds = {
+                name: declaration.ids
+                for name, parameter in self._signature.items()
+                for declaration in getattr(parameter.annotation, "__metadata__", ())
+                if declaration.ids
+            }
+            if id_kinds:
+                from ringrift_cluster.cli.core.id_prefixes import run_with_prefixes
+
+                run_with_prefixes(self._function, given, id_kinds)
+            else:
+                self._function(**given)
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the function, now that its module is imported."""
@@ -155,7 +239,7 @@ class Group(click.Group):
 
     def meant(self, word: str, ctx: click.Context) -> list[str]:
         """The commands that somebody probably means by a word that is none."""
-        return similar(word, self.list_commands(ctx))
+        return similar(word, (name for name, command in self.commands.items() if not command.hidden))
 
     def forms(self, ctx: click.Context) -> list[str]:
         """The commands with their arguments."""
@@ -182,7 +266,7 @@ def _parameter(one: inspect.Parameter) -> click.Parameter:
         more["required"] = True
     else:
         more["default"] = one.default.value if isinstance(one.default, Enum) else one.default
-    if said.made is click.Option:
+    if said.made is AliasedOption:
         more.setdefault("show_default", kind is not bool and one.default not in (None, "", 0))
         more.setdefault("show_envvar", True)
         more["is_flag"] = kind is bool

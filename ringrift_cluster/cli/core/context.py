@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
 from threading import Event, Thread
@@ -61,6 +62,16 @@ Api = Annotated[
 Json = Annotated[bool, Option("--json", help="One JSON value on stdout, for programs.")]
 
 
+class OutputFormat(StrEnum):
+    TEXT = "text"
+    JSON = "json"
+
+
+Output = Annotated[
+    OutputFormat | None, Option("--output", "-o", help="Output format. `-o json` is the same as --json.")
+]
+
+
 def _prefer_command_line(context: click.Context, param: click.Parameter, value: Path | None) -> Path | None:
     """Precedence: --token-file, a token in the environment, a token file in the environment."""
     source = context.get_parameter_source("token_file")
@@ -100,10 +111,12 @@ Token = Annotated[
     ),
 ]
 Reason = Annotated[str, Option(help="The reason, for the event log.")]
+#: Recorded when `--reason` is omitted and the API requires a reason.
+DEFAULT_REASON = "requested by an operator"
 Limit = Annotated[int, Option(help="Rows in one answer.", min=1, max=1000)]
 OfConfig = Annotated[str, Option(help="Only this game config.", names="config")]
 Node = Annotated[str, Argument(help="The node.", names="node")]
-Item = Annotated[str, Argument(help="The item.", names="item")]
+Item = Annotated[str, Argument(help="The work item ID, or a unique prefix.", names="item", ids="item")]
 Config = Annotated[str, Argument(help="The game config.", names="config")]
 Params = Annotated[list[str] | None, Option("--param", "-p", help="name=value; may be repeated.")]
 
@@ -172,7 +185,7 @@ def read_text(value: str) -> str:
 T = TypeVar("T")
 
 #: the commands that list nodes and items
-LISTS = {"node": "peers", "item": "work list"}
+LISTS = {"node": "nodes", "item": "work list"}
 #: where the loop has nothing to do
 NO_CONFIGS = (
     "no game config has settings, so nothing is played by itself; `ringrift-node settings seed fleet` makes twelve,"
@@ -196,7 +209,14 @@ class CliCall:
     as_json: Json = False
     token: Token = None
     token_file: TokenFile = None
+    output_format: Output = None
     _open: ExitStack = field(default_factory=ExitStack, init=False, repr=False, compare=False)
+
+    def __post_init__(self) -> None:
+        if self.output_format is OutputFormat.JSON:
+            object.__setattr__(self, "as_json", True)
+        elif self.output_format is OutputFormat.TEXT and self.as_json:
+            raise click.UsageError("--json cannot be combined with --output text.")
 
     def __enter__(self) -> Self:
         return self

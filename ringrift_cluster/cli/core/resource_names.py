@@ -9,6 +9,7 @@ from click.shell_completion import (
 )
 
 from ringrift_cluster.client import Client
+from ringrift_cluster.compat.cli_names import standard_setting
 from ringrift_cluster.protocol.branches import BranchFilter
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.work import WorkFilter
@@ -29,7 +30,7 @@ KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] =
     "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MAX_NAMES)).items),
     "config": lambda client, _: client.elo().configs,
     "model": _models,
-    "setting": lambda client, _: (row.name for row in client.settings().settings),
+    "setting": lambda client, _: (standard_setting(row.name) for row in client.settings().settings),
     "template": lambda client, _: (
         name.removeprefix("template/")
         for row in client.settings().settings

@@ -74,14 +74,14 @@ def _folded(text: str, width: int) -> str:
     return lines.replace("\u00a0", " ")
 
 
-def print_log(chunks: Iterable[bytes]) -> None:
+def print_log(chunks: Iterable[bytes], *, err: bool = False) -> None:
     """Print what a program wrote: its bytes in a pipe, and on a terminal text that cannot steer it."""
-    if not sys.stdout.isatty():
+    if not err and not sys.stdout.isatty():
         for chunk in chunks:
             emit_bytes(chunk)
         return
     for text in iterdecode(chunks, "utf-8", "replace"):
-        click.echo(printable(text, "\n\t"), nl=False)
+        click.echo(printable(text, "\n\t"), nl=False, err=err)
 
 
 def emit_json(value: object, indent: int = 0) -> None:

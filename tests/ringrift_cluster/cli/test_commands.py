@@ -16,7 +16,7 @@ from ringrift_cluster.api.context import Services
 from ringrift_cluster.cli.app import app
 from ringrift_cluster.cli.core.context import advice
 from ringrift_cluster.client import Problem, Unreachable
-from ringrift_cluster.compat import names as old_names
+from ringrift_cluster.compat import cli_names
 from ringrift_cluster.config.node_settings import Settings
 from statemachine.commands.cluster import RaiseFeatureLevel
 from statemachine.commands.matches import RecordMatch
@@ -42,7 +42,8 @@ def commands(group: Any, *path: str) -> Iterator[tuple[tuple[str, ...], Any]]:
     if path and group.invoke_without_command:
         yield path, group
     for name, command in group.commands.items():
-        yield from commands(command, *path, name)
+        if not (command.hidden and hasattr(command, "commands")):
+            yield from commands(command, *path, name)
 
 
 ALL = dict(commands(root))
@@ -71,7 +72,7 @@ def test_serve_takes_every_setting_but_the_secrets_themselves() -> None:
 CALLS: dict[tuple[str, ...], list[str]] = {
     ("voters", "list"): [],
     ("status",): [],
-    ("peers",): [],
+    ("nodes",): [],
     ("leader",): [],
     ("drain",): ["gpu-1", "--reason", "new disk"],
     ("undrain",): ["gpu-1"],
@@ -198,7 +199,7 @@ def test_a_group_names_its_commands_when_another_one_is_typed(group: str) -> Non
 @pytest.mark.parametrize(
     ("typed", "meant"),
     [
-        ("statsu", "status"), ("job", "jobs"), ("nodes", "peers"), ("evnts", "events"), ("peer", "peers"),
+        ("statsu", "status"), ("jbos", "jobs"), ("nods", "nodes"), ("evnts", "events"), ("noodes", "nodes"),
         ("cancel", "work"), ("undo", "models"), ("feature-levle", "feature-level"), ("work lst", "list"),
     ],
 )  # fmt: skip
@@ -224,9 +225,9 @@ def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -
     for words in (("drain", "gpu-7"), ("why", "gpu-7"), ("work", "cancel", "sp-7"), ("work", "show", "sp-7")):
         near = "gpu-1" if words[-1] == "gpu-7" else "sp-1"
         assert mentions(cli(*words, code=5), near)
-    assert "ringrift-node peers" in cli("drain", "xyzzy", code=5)
+    assert "ringrift-node nodes" in cli("drain", "xyzzy", code=5)
     assert "ringrift-node work list" in cli("logs", "xyzzy", code=5)
-    assert mentions(cli("why", "xyzzy", code=5), "peers work list")
+    assert mentions(cli("why", "xyzzy", code=5), "nodes work list")
 
 
 #: commands that take a game config to do something with it, also one that is not known yet
@@ -251,7 +252,7 @@ def test_who_asks_for_a_config_that_does_not_exist_is_told_those_that_do(
     asked = ["--config"] if option.param_type_name == "option" else []
     voter.run(UPGRADED, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
     cli("settings", "seed", "demo")
-    cli("work", "add", "selfplay", "--config", "hex8_3p")
+    cli("work", "add", "selfplay", "--config", "hex8_3p", "--force")
     assert cli(*path, *asked, "hex8_3p")
     # A list stays a list, so that scripts can wait for its end; one config alone, and its events, are not found.
     done = runner.invoke(app, [*path, *asked, "hex9_3p"], env={"RINGRIFT_API": url})
@@ -321,7 +322,7 @@ def test_the_list_of_commands_fits_80_columns_and_cuts_no_sentence_off(group: st
 def test_the_help_has_every_command_once_under_what_one_wants_to_do_and_no_old_name() -> None:
     listed = runner.invoke(app, ["--help"], env={"COLUMNS": "80"}).output.partition("\nOptions:\n")[0]
     named = re.findall(r"^  ([a-z-]+)  ", listed, flags=re.MULTILINE)
-    assert sorted(named) == sorted({path[0] for path in ALL} - {*old_names.COMMANDS})
+    assert sorted(named) == sorted({path[0] for path in ALL} - {*cli_names.COMMANDS})
 
 
 def test_the_release_is_told() -> None:

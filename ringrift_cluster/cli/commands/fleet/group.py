@@ -148,7 +148,7 @@ def _fleet_lines(value: Fleet) -> Iterable[Printable]:
     if machines := value.unknown_machines:
         yield (
             f"{len(machines)} rented machines are not in the log, and cost money: {', '.join(machines)}; "
-            f"`ringrift-node fleet give-back {machines[0]}` ends one, if no other cluster uses it"
+            f"`ringrift-node fleet terminate {machines[0]}` ends one, if no other cluster uses it"
         )
     if value.unknown:
         yield f"{len(value.unknown)} nodes that no machine is known for: {', '.join(value.unknown)}"
@@ -310,8 +310,8 @@ def _scaling_lines(value: Recommendations) -> Iterable[Printable]:
     yield value.does or value.because
 
 
-@app.command("give-back")
-def give_back(call: CliCall, machine: Annotated[str, Argument(help="The machine.")], reason: Reason = "") -> None:
+@app.command("terminate")
+def terminate(call: CliCall, machine: Annotated[str, Argument(help="The machine.")], reason: Reason = "") -> None:
     """Have autoscaling end a machine. It may also be one that it did not rent, or that only the provider knows.
 
     Its node gets no new work; it ends when no job and no file is left that is nowhere else.
@@ -339,8 +339,8 @@ def _known(client: Client, machine: str, *, unless_rented: bool = False) -> Mach
     raise fail(f"no machine {machine!r} is known; see `ringrift-node fleet list`.", EXIT_NOT_FOUND)
 
 
-@app.command("forget")
-def forget(call: CliCall, machine: Annotated[str, Argument(help="The machine.")]) -> None:
+@app.command("remove")
+def remove(call: CliCall, machine: Annotated[str, Argument(help="The machine.")]) -> None:
     """Remove a machine from the log. Its node is not touched."""
     if refused := change(call.client, [MachineChange(machine, None, _known(call.client, machine).version)]):
         raise fail(refused[0], EXIT_REFUSED)

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from executors.storage.durable_files import sha256_of
 from ringrift_cluster.cli.commands.workload.trial_output import told
 from ringrift_cluster.cli.commands.workload.versions import publish
+from ringrift_cluster.cli.core.checks import settled_feature_level
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail
 from ringrift_cluster.cli.core.interrupts import interrupts
@@ -30,11 +31,10 @@ from ringrift_cluster.projects.capabilities import Abilities, AbilityTrials
 from ringrift_cluster.projects.code_versions import PackedVersion
 from ringrift_cluster.projects.manifest import BadProject, Project
 from ringrift_cluster.projects.stage_trials import StageResult
-from ringrift_cluster.protocol.base import View
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.settings import SettingView
+from statemachine.cluster.control import SUPPORTED_FEATURE_LEVEL
 from statemachine.feature_levels import as_known_at
-from statemachine.replica import Consistency
 from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
@@ -127,8 +127,15 @@ class _Adoption:
         """Raises BadProject."""
         self._client = client
         self._given_python = python
-        # A node that has just started may not know yet what its cluster has.
-        self._level = client.status(View(consistency=Consistency.LINEARIZABLE)).feature_level
+        self._level = settled_feature_level(client)
+        if self._level < SUPPORTED_FEATURE_LEVEL:
+            not_uploaded = ", and the project's files are not uploaded" if self._level < 3 else ""
+            print_text(
+                f"ringrift-node: the cluster is at feature level {self._level}, so settings that need a higher level"
+                f" are omitted{not_uploaded}. Raise the level with `ringrift-node feature-level {self._level + 1}`"
+                " and run this command again to apply them.",
+                err=True,
+            )
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
         found = manifest.find(checkout, python, self.gpus)
         self.keys = tuple(configs or found.configs)
@@ -357,6 +364,6 @@ def _adopted_lines(value: Adopted) -> Iterable[Printable]:
         yield Table(["setting", "value"], rows)
         return
     yield f"{len(value.settings)} settings are written; the loop runs on {'GPUs' if value.gpus else 'CPUs'}:"
-    yield from (f"  ringrift-node settings get {name}" for name in value.settings if name.startswith("config/"))
+    yield from (f"  ringrift-node settings show {name}" for name in value.settings if name.startswith("config/"))
     yield from value.notes
     yield "see what it does with `ringrift-node pipeline` and `ringrift-node events -f`"

@@ -98,7 +98,7 @@ def test_status_names_silent_nodes_and_since_when(cli: Any, voter: Voter) -> Non
     for n in range(3, 10):
         voter.run(JoinPeer(f"gpu-{n}", 1, "boot", "follower", f"http://gpu-{n}:8770", PeerFacts()))
     voter.pass_time(60)
-    assert any(mentions(line, "! 3 ringrift-node peers") for line in cli("status").splitlines())
+    assert any(mentions(line, "! 3 ringrift-node nodes") for line in cli("status").splitlines())
 
 
 def test_a_check_fails_while_something_wants_attention(cli: Any, voter: Voter) -> None:

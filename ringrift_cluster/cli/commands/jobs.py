@@ -1,0 +1,167 @@
+"""Commands for jobs and their logs."""
+
+from __future__ import annotations
+
+import sys
+from codecs import iterdecode
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import chain
+from threading import Thread
+from typing import Annotated
+
+from click.exceptions import Exit
+
+from ringrift_cluster.cli.core.command import Argument, Group, Option
+from ringrift_cluster.cli.core.context import EXIT_NOT_FOUND, CliCall, Limit, fail
+from ringrift_cluster.cli.render.format import span
+from ringrift_cluster.cli.render.output import emit_json, print_log, print_text
+from ringrift_cluster.cli.render.table import Printable, Table
+from ringrift_cluster.client import Client, ClientError, NotFound
+from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobView
+from statemachine.schema.jobs import Job
+
+app = Group(help="Jobs. A job is one execution of a work item; `work cancel` stops it.")
+
+#: How long `logs --follow` waits for the rest of stderr after stdout has ended.
+STDERR_GRACE_S = 5.0
+
+
+@app.command("list")
+def listing(
+    call: CliCall,
+    ended: Annotated[bool, Option("--ended", help="Ended jobs too.")] = False,
+    node: Annotated[str, Option(help="Only jobs of this node.", names="node")] = "",
+    limit: Limit = 100,
+) -> None:
+    """List jobs and their nodes."""
+    found = call.client.jobs(JobFilter(ended=ended, peer=node, limit=limit))
+    call.emit(found, lambda value: _job_lines(value, call.client.raft_state().clock_ms, limit))
+
+
+@app.command("show")
+def show(call: CliCall, job_id: Annotated[str, Argument(help="The job ID, or a unique prefix.", ids="job")]) -> None:
+    """Show one job and its complete error message."""
+    call.emit(call.client.job(job_id), lambda view: _job_details(view, call.client.raft_state().clock_ms))
+
+
+def _job_details(view: JobView, clock_ms: int) -> Iterable[Printable]:
+    yield jobs_table([view.job], clock_ms)
+    if view.job.error:
+        yield f"\nerror:\n{view.job.error.rstrip()}"
+
+
+def _job_lines(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]:
+    yield jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
+    yield f"{value.active_total} running in the whole cluster"
+    if value.next or len(value.active_jobs) >= limit:
+        yield "there is more: raise --limit"
+
+
+def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
+    return Table.of(
+        rows,
+        "job type=work_type config node=peer wanted=desired actual for counts reason",
+        {"for": lambda row: _since(row, clock_ms), "reason": lambda row: row.error or row.reason or _restarts(row)},
+    )
+
+
+def _restarts(row: Job) -> str:
+    """How often the program of a job was restarted, and its last error."""
+    again = row.restarts
+    return f"restart {again.count} after {again.error_class}: {again.error}" if again else ""
+
+
+def _since(row: Job, clock_ms: int) -> str:
+    end_ms = row.finished_at_ms or clock_ms
+    return span(end_ms - row.started_at_ms) if row.started_at_ms and end_ms else ""
+
+
+def _job_of(client: Client, name: str) -> str:
+    """The last job of the item of this name, or the name itself. Exits with a sentence when the item has none yet."""
+    try:
+        found = client.work(name)
+    except NotFound:
+        return name
+    if not found.jobs:
+        raise fail(f"{name} has no job with a log: {found.why.sentence}.", EXIT_NOT_FOUND)
+    return found.jobs[0].job
+
+
+def logs(
+    call: CliCall,
+    job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
+    follow: Annotated[bool, Option("--follow", "-f", help="The whole log, and new text as it is written.")] = False,
+    tail: Annotated[int, Option(help="How many of the last lines.", min=0, max=100_000)] = 200,
+    stream: Annotated[str, Option(help="Print only this stream: stdout, stderr or shim.")] = "",
+) -> None:
+    """Print the log of a job.
+
+    The job's stdout goes to standard output. On a terminal, or if the job failed, its stderr goes to standard error.
+    """
+    job_id = _job_of(call.client, job_id)
+    both_streams = not stream and not call.as_json
+    follow_both = both_streams and follow and _on_terminal()
+    with _following_stderr(call, job_id, enabled=follow_both):
+        printed = _print_stream(call, job_id, stream or "stdout", tail, follow) or follow_both
+    if both_streams and not follow_both and (_on_terminal() or _has_failed(call.client, job_id)):
+        printed |= _print_stderr(call.client, job_id, tail)
+        if not printed and tail:
+            print_text(f"ringrift-node: {job_id} has printed nothing to stdout or stderr", err=True)
+    elif not printed and tail:
+        other = "stdout" if stream == "stderr" else "stderr"
+        message = f"{job_id} has printed nothing to {stream or 'stdout'}; see `--stream {other}`"
+        print_text(f"ringrift-node: {message}", err=True)
+
+
+def _on_terminal() -> bool:
+    return sys.stdout.isatty()
+
+
+def _has_failed(client: Client, job_id: str) -> bool:
+    try:
+        job = client.job(job_id).job
+    except ClientError:
+        return False  # The log can outlive the record of its job.
+    return job.actual == "failed" or bool(job.error)
+
+
+def _print_stream(call: CliCall, job_id: str, stream: str, tail: int, follow: bool) -> bool:
+    """Copy one stream of a job to standard output, and return whether it had any text."""
+    chunks = call.client.job_log(job_id, tail=tail, follow=follow, stream=stream)
+    first = next(chunks, b"")
+    if call.as_json:
+        for text in iterdecode(chain([first], chunks), "utf-8", "replace"):
+            emit_json({"job": job_id, "text": text})
+    else:
+        print_log(chain([first], chunks))
+    return bool(first)
+
+
+def _print_stderr(client: Client, job_id: str, tail: int) -> bool:
+    """Copy the end of a job's stderr to standard error, and return whether it had any text."""
+    try:
+        text = b"".join(client.job_log(job_id, tail=tail, stream="stderr"))
+    except NotFound:
+        return False
+    if text:
+        print_text(f"--- stderr of {job_id} ---", err=True)
+        print_log([text], err=True)
+    return bool(text)
+
+
+@contextmanager
+def _following_stderr(call: CliCall, job_id: str, *, enabled: bool) -> Iterator[None]:
+    """Copy a job's stderr to standard error in the background."""
+
+    def copy() -> None:
+        # Errors are reported by the main thread, which reads stdout from the same node.
+        with suppress(Exit), call.connect() as client, suppress(ClientError):
+            print_log(client.job_log(job_id, follow=True, stream="stderr"), err=True)
+
+    thread = Thread(target=copy, name="job-stderr", daemon=True)
+    if enabled:
+        thread.start()
+    yield
+    if enabled:
+        thread.join(STDERR_GRACE_S)

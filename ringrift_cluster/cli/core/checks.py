@@ -1,0 +1,54 @@
+"""Checks that commands run against the cluster before they change it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from time import sleep
+from typing import Annotated
+
+from executors.text.suggestions import similar
+from ringrift_cluster.cli.core.command import Option
+from ringrift_cluster.cli.core.context import EXIT_USAGE, fail
+from ringrift_cluster.client import Client, ClientError, Unavailable, Unreachable
+from ringrift_cluster.protocol.base import View
+from statemachine.replica import Consistency
+
+ForceConfig = Annotated[
+    bool, Option("--force", help="Accept an unknown game config even if its name resembles an existing one.")
+]
+#: The similarity (0 to 1) from which an unknown config is treated as a typing error.
+TYPO_SIMILARITY = 0.8
+LEVEL_POLLS, LEVEL_POLL_S = 20, 0.1
+
+
+def refuse_mistyped_configs(client: Client, configs: Iterable[str], *, force: bool) -> None:
+    """Exit with a usage error if a game config is unknown and resembles an existing one, unless `force` is set."""
+    names = sorted(set(configs) - {""})
+    if force or not names:
+        return
+    try:
+        known = client.elo().configs
+    except (Unreachable, Unavailable):
+        raise
+    except ClientError:
+        return  # The token may be allowed to submit but not to read.
+    for name in names:
+        if name not in known and (matches := similar(name, known, least=TYPO_SIMILARITY)):
+            raise fail(
+                f"the game config {name!r} does not exist. Did you mean {' or '.join(matches)}? "
+                "Pass --force to use the name anyway.",
+                EXIT_USAGE,
+            )
+
+
+def settled_feature_level(client: Client) -> int:
+    """Return the cluster's feature level, waiting up to two seconds while it is 1.
+
+    A new cluster is at level 1 until its first leader raises the level, which takes about half a second.
+    """
+    view = View(consistency=Consistency.LINEARIZABLE)
+    for _ in range(LEVEL_POLLS):
+        if (level := client.status(view).feature_level) > 1:
+            break
+        sleep(LEVEL_POLL_S)
+    return level

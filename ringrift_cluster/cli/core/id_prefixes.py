@@ -1,0 +1,76 @@
+"""Resolves a unique prefix of an ID to the complete ID."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from operator import attrgetter
+from typing import Any
+
+from ringrift_cluster.cli.core.context import EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.render.output import print_text
+from ringrift_cluster.client import Client, NotFound
+
+PAGE_SIZE = 1000
+#: An error about an ambiguous prefix lists at most this many IDs.
+MAX_LISTED = 10
+
+
+def all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -> Iterator[Any]:
+    """Yield every page of a list endpoint."""
+    page = read_page(query_type(limit=PAGE_SIZE))
+    yield page
+    while page.next:
+        page = read_page(query_type(limit=PAGE_SIZE, after=page.next))
+        yield page
+
+
+def _all_ids(client: Client, kind: str) -> Iterator[str]:
+    # Imported here because a command with an exact ID needs none of them.
+    from ringrift_cluster.protocol import gauntlets, jobs, match_plans, searches, ssh_tournaments, work
+
+    endpoints: dict[str, tuple[Callable[[Any], Any], Callable[..., Any], str, str]] = {
+        "item": (client.work_list, work.WorkFilter, "items", "spec.work"),
+        "job": (client.jobs, lambda **page: jobs.JobFilter(ended=True, **page), "active_jobs ended_jobs", "job"),
+        "abtest": (client.abtests, match_plans.PlanFilter, "tests", "test_id"),
+        "tournament": (client.tournaments, match_plans.PlanFilter, "tournaments", "tournament_id"),
+        "ssh-tournament": (client.ssh_tournaments, ssh_tournaments.SshTournamentQuery, "runs", "run_id"),
+        "search": (client.searches, searches.SearchFilter, "searches", "search_id"),
+        "gauntlet": (client.gauntlet_results, gauntlets.GauntletFilter, "gauntlets", "spec.gauntlet"),
+    }
+    read_page, query_type, row_fields, id_field = endpoints[kind]
+    for page in all_pages(read_page, query_type):
+        for field in row_fields.split():
+            yield from map(attrgetter(id_field), getattr(page, field))
+
+
+def expand(client: Client, kind: str, prefix: str) -> str:
+    """Return the only ID that starts with `prefix`, or `prefix` itself if it is an exact ID or matches nothing.
+
+    Exits with a usage error if several IDs match.
+    """
+    matches = sorted({name for name in _all_ids(client, kind) if name.startswith(prefix)}) if prefix else []
+    if not matches or prefix in matches:
+        return prefix
+    if len(matches) > 1:
+        listed = ", ".join(matches[:MAX_LISTED]) + (", ..." if len(matches) > MAX_LISTED else "")
+        raise fail(f"the prefix {prefix!r} matches {len(matches)} IDs: {listed}. Use a longer prefix.", EXIT_USAGE)
+    if matches[0][len(prefix) - 1 :].isdigit():
+        # After `sp-1` has been purged, a command for it must not act on `sp-10`.
+        return prefix
+    print_text(f"ringrift-node: using {matches[0]}", err=True)
+    return matches[0]
+
+
+def run_with_prefixes(function: Callable[..., Any], arguments: dict[str, Any], kinds: Mapping[str, str]) -> None:
+    """Run a command, and run it again with expanded IDs if the cluster does not know the IDs as typed.
+
+    `kinds` maps argument names to resource kinds. In this order an exact ID always wins and costs no extra request.
+    """
+    try:
+        function(**arguments)
+    except NotFound:
+        call: CliCall = arguments["call"]
+        expanded = arguments | {name: expand(call.client, kind, arguments[name]) for name, kind in kinds.items()}
+        if expanded == arguments:
+            raise
+        function(**expanded)
