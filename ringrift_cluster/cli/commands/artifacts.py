@@ -30,7 +30,7 @@ After = Annotated[str, Option(help="Continue there: the value that the last answ
 @app.command("list")
 def list_(
     call: CliCall,
-    kind: Annotated[str, Option(help="Only files of this kind (games, model, ...).")] = "",
+    kind: Annotated[str, Option(help="Only files of this kind (such as games or model).")] = "",
     config: Annotated[str, Option(help="Only files of this game config.")] = "",
     node: Annotated[str, Option(help="Only files that this node holds.")] = "",
     limit: Limit = 100,

@@ -301,7 +301,12 @@ def test_all_commands_are_called_by_some_test() -> None:
     others |= {path for path in ALL if path[0] == "branch"}  # test_branches.py
     others |= {path for path in ALL if path[0] == "fleet"}  # test_fleet.py
     others |= {path for path in ALL if path[0] == "workload"}  # test_workload.py, test_versions.py
-    assert set(ALL) - set(CALLS) == others
+    others |= {("nodes", "show"), ("jobs", "show"), ("gauntlet", "show")}  # test_conventions.py
+    others |= {("ssh-tournament", "list"), ("settings", "list")}  # test_conventions.py
+    # An alias runs the same function as its command, and a group alone runs its `list` command.
+    standard = {tuple(alias.split()): tuple(name.split()) for alias, name in cli_names.COMMANDS.items()}
+    standard |= {path: (*path, "list") for path, command in ALL.items() if hasattr(command, "commands")}
+    assert {standard.get(path, path) for path in ALL} == {standard.get(path, path) for path in {*CALLS, *others}}
 
 
 def test_what_is_not_there_is_named_in_a_sentence(tmp_path: Path) -> None:

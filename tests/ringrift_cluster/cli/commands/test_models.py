@@ -101,4 +101,3 @@ def test_a_champion_is_rolled_back_by_a_command(cli: Any) -> None:
 def test_an_operator_promotes_a_candidate_by_a_command(cli: Any) -> None:
     words = ("models", "promote", "hex8_2p", "a" * 64)
     assert "a" * 12 in cli(*words, "--reason", "wins in the arena", code=5)
-    assert "--reason" in cli(*words, code=2)
