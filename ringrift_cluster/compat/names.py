@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-#: commands of `ringrift-node`
-COMMANDS = {"dev": "demo"}
 #: fields of requests, each with the fields that it may stand for; the first one that the object has is meant
 FIELDS: dict[str, tuple[str, ...]] = {
     "config_key": ("config",),

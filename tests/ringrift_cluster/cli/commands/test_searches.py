@@ -50,4 +50,4 @@ def test_the_newest_search_is_shown_when_none_is_named(cli: Any) -> None:
     for name in ("old", "new"):
         cli("search", "start", "--space", "x=1..2", "--id", name)
     assert mentions(cli("search", "show").splitlines()[0], "new")
-    assert mentions(cli("search", "show", "ol", code=5), "ol old")
+    assert mentions(cli("search", "show", "olt", code=5), "olt old")
