@@ -43,7 +43,7 @@ ANSWERS = {
     "games show": "player 2",
     "games play": "player 2",
     "models show": HERE,
-    "models undo": HERE,
+    "models rollback": HERE,
     "work list --status failed": "KeyError",
     "history 'elo": f"elo/{HERE}",
     "elo": "+/-",
