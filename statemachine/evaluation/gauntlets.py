@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine import stored_texts
 from statemachine.commands.gauntlets import ConcludeGauntlet, ResumeGauntlet, StartGauntlet
 from statemachine.errors import Code, Refused
 from statemachine.models.registry import model_of, note_failed_test, promoting_test, reject_candidate
@@ -124,7 +125,9 @@ def _judge(txn: Txn, gauntlet: Gauntlet, verdict: GauntletStatus, evidence: Evid
         config = txn.state.config(spec.config)
         if config is None or games >= config.gate.floor_games:
             won, drawn, lost = score_of(gauntlet.tally)
-            score = f"it won {won}, drew {drawn} and lost {lost} of {games} games against {spec.opponent[:12]}"
+            score = stored_texts.CANDIDATE_SCORE.render(
+                txn, won=won, drawn=drawn, lost=lost, games=games, opponent=spec.opponent[:12]
+            )
             reject_candidate(txn, spec.candidate, replace(evidence, note=score))
 
 

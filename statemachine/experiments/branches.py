@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from statemachine import queries
+from statemachine import queries, stored_texts
 from statemachine.accounting import usage
 from statemachine.cluster import control as cluster_control
 from statemachine.commands.branches import (
@@ -134,9 +134,14 @@ def _close(txn: Txn, branch: Branch, reason: str) -> None:
     jobs = (txn.jobs.require(name) for names in index.live_jobs.values() for name in names)
     # Sort for determinism: the indexes have the same entries on every replica, but not in the same order.
     for name in sorted({*pending, *(job.work for job in jobs if job.config == key)}):
-        work_queue.cancel(txn, CancelWork(work=name, reason=f"branch {key} is over: {reason}"[:256]))
+        work_queue.cancel(
+            txn,
+            CancelWork(
+                work=name, reason=stored_texts.BRANCH_WORK_CANCELLED.render(txn, branch=key, reason=reason)[:256]
+            ),
+        )
     open_gauntlets = [txn.gauntlets.require(name) for name in index.open_tests.get(key, ())]
-    evidence = Evidence(kind="gauntlet", note="its branch is over")
+    evidence = Evidence(kind="gauntlet", note=stored_texts.BRANCH_GAUNTLET_SUPERSEDED.render(txn))
     for name in [gauntlet.spec.gauntlet for gauntlet in open_gauntlets if gauntlet.status is GauntletStatus.RUNNING]:
         gauntlets.conclude(txn, ConcludeGauntlet(name, str(GauntletStatus.SUPERSEDED), evidence))
 
@@ -156,7 +161,7 @@ def take_over(txn: Txn, cmd: TakeOverBranch) -> dict[str, object]:
         )
     champion, previous_champion = (txn.state.index.champions.get(config, "") for config in (key, parent))
     if branch.status is BranchStatus.RUNNING:
-        _close(txn, branch, f"{parent} goes on with it")
+        _close(txn, branch, stored_texts.BRANCH_TAKEN_OVER.render(txn, parent=parent))
     replaced = dict(_take_settings(txn, branch, cmd.by))
     model = txn.models.require(champion) if champion else None
     if model is not None and model.config == key:
@@ -275,7 +280,7 @@ def restart(txn: Txn, branch: str, like: str, changes: Mapping[str, str]) -> Non
             raise Refused(Code.CONFLICT, f"branch {member.branch!r} is not running in the same group as {branch!r}")
     spec = replace(target.spec, changes=dict(changes))
     _changed(txn, spec)
-    index, reason = txn.state.index, f"its branch goes on from {like}"
+    index, reason = txn.state.index, stored_texts.BRANCH_RESTARTED.render(txn, source=like)
     _close(txn, target, reason)
     for _, digest in index.candidates.get(branch, ()):
         model_registry.reject_candidate(txn, digest, Evidence(kind="operator", note=reason))

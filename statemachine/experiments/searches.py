@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from decimal import Decimal
 
+from statemachine import stored_texts
 from statemachine.commands.searches import BeginGeneration, EndSearch, StartSearch, TellCandidate
 from statemachine.commands.work import CancelWork
 from statemachine.errors import Code, Refused
@@ -123,7 +124,7 @@ def begin_generation(txn: Txn, cmd: BeginGeneration) -> int:
             Code.INVALID,
             f"wrong number of parameters in a candidate of search {cmd.search!r}; expected {len(search.spec.space)}",
         )
-    _cancel_evaluations(txn, search, f"generation {search.generation} of its search is over")
+    _cancel_evaluations(txn, search, stored_texts.SEARCH_GENERATION_FINISHED.render(txn, generation=search.generation))
     txn.searches.change(
         cmd.search,
         generation=cmd.generation,
@@ -189,7 +190,7 @@ def end(txn: Txn, cmd: EndSearch) -> str:
     if search.status == cmd.status:
         return search.status
     _running(txn, cmd.search)
-    _cancel_evaluations(txn, search, f"its search is {cmd.status}")
+    _cancel_evaluations(txn, search, stored_texts.SEARCH_ENDED.render(txn, status=cmd.status))
     status = SearchStatus(cmd.status)
     # Discard the optimizer state, which is no longer needed and is by far the largest part of the row.
     txn.searches.change(cmd.search, status=status, finished_at_ms=txn.now_ms, reason=cmd.reason, optimizer="")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from statemachine import stored_texts
 from statemachine.accounting import speeds, spending, usage
 from statemachine.accounting.usage import totals_of
 from statemachine.artifacts import registry as artifact_registry
@@ -237,7 +238,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         quarantine.count_success(txn, job.peer)
     if work.status not in LIVE_WORK:
         # The work item was cancelled, so finish the job and discard its result.
-        txn.jobs.change(job.job, actual=_STOPPED, reason="its item was ended before it")
+        txn.jobs.change(job.job, actual=_STOPPED, reason=stored_texts.RESULT_DISCARDED.render(txn))
         return {"published": False}
     check_result(txn, work, cmd)
     txn.work.change(
@@ -247,7 +248,7 @@ def complete(txn: Txn, cmd: CompleteJob) -> dict[str, object]:
         counts=cmd.counts,
         metrics=cmd.metrics,
         attempts=work.attempts + (work.status is _CLAIMED),
-        reason=_partial_reason(job) if cmd.stopped else "",
+        reason=_partial_reason(txn, job) if cmd.stopped else "",
         error_class="",
     )
     for output in cmd.outputs:
@@ -294,7 +295,7 @@ def count_result(txn: Txn, work: Work, cmd: CompleteJob) -> None:
     totals = totals_of(txn, spec.config)
     if spec.work_type == "selfplay":
         if duplicate_games := _known_games(txn, spec.config, cmd):
-            reason = f"{duplicate_games} of its games are in files that were known, byte for byte, and count once"
+            reason = stored_texts.DUPLICATE_GAMES.render(txn, games=duplicate_games)
             txn.work.change(work.work, reason=reason)
         totals = replace(
             totals,
@@ -376,8 +377,10 @@ def _failure_of(job: Job, cmd: FailJob) -> tuple[str, str]:
     return cmd.error_class, cmd.error
 
 
-def _partial_reason(job: Job) -> str:
-    return f"stopped early ({job.reason}), its part counts" if job.reason else "stopped early, its part counts"
+def _partial_reason(txn: Txn, job: Job) -> str:
+    if job.reason:
+        return stored_texts.PARTIAL_RESULT_WITH_REASON.render(txn, reason=job.reason)
+    return stored_texts.PARTIAL_RESULT.render(txn)
 
 
 def release(txn: Txn, cmd: ReleaseJob) -> str:
@@ -420,11 +423,15 @@ def lose(txn: Txn, job: Job, reason: str) -> None:
 def on_due(txn: Txn, job: Job) -> None:
     now = txn.now_ms
     if now >= deadlines.lease_end_ms(job, txn.state.peers):
-        lose(txn, job, f"its lease of {job.lease_ms} ms lapsed on {job.peer}")
+        lose(txn, job, stored_texts.LEASE_EXPIRED.render(txn, lease_ms=job.lease_ms, node=job.peer))
     elif job.actual is _RUNNING:
-        lose(txn, job, f"it ran {now - job.started_at_ms} ms, its limit is {job.timeout_ms} ms")
+        lose(
+            txn,
+            job,
+            stored_texts.JOB_TIMED_OUT.render(txn, elapsed_ms=now - job.started_at_ms, timeout_ms=job.timeout_ms),
+        )
     else:
-        reason = f"{job.peer} did not start it within {now - job.granted_at_ms} ms"
+        reason = stored_texts.JOB_NOT_STARTED.render(txn, node=job.peer, elapsed_ms=now - job.granted_at_ms)
         # Request a stop first: the job may have just started, and it keeps running while its node considers the lease
         # valid.
         if txn.cluster.feature_level < deadlines.ASKED_BACK_LEVEL or not request_stop(txn, job, reason):

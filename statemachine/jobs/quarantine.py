@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import islice
 
+from statemachine import stored_texts
 from statemachine.schema.jobs import Actual, Job
 from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import Work
@@ -102,7 +103,7 @@ def count_failure(txn: Txn, peer: str) -> None:
     if count >= limits.failures_before_hold:
         # Halve the count, so that the node can fail a few more times before it is quarantined again.
         txn.peers.change(peer, failures=count // 2)
-        hold(txn, node, f"{count} attempts failed on it lately")
+        hold(txn, node, stored_texts.NODE_FAILING.render(txn, count=count))
 
 
 def count_success(txn: Txn, peer: str) -> None:
@@ -119,7 +120,7 @@ def count_return(txn: Txn, node: Peer) -> None:
     count = decayed(node.flaps, node.flaps_at_ms, now, txn.state.timing) + 1
     node = txn.peers.change(node.peer, flaps=count, flaps_at_ms=now)
     if count >= limits.flaps_before_hold:
-        hold(txn, node, f"it fell silent and came back {count} times lately")
+        hold(txn, node, stored_texts.NODE_FLAPPING.render(txn, count=count))
 
 
 def hold(txn: Txn, node: Peer, reason: str) -> None:

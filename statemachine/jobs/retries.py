@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from zlib import crc32
 
+from statemachine import stored_texts
 from statemachine.accounting import spending, usage
 from statemachine.schema.jobs import Actual, Desired, Job
 from statemachine.schema.work import LIVE_WORK, Work, WorkStatus
@@ -48,14 +49,14 @@ def return_work(txn: Txn, job: Job, error_class: str, reason: str) -> str:
     )
     failure_reason = ""
     if attempts_used >= work.spec.max_attempts:
-        failure_reason = f"all {work.spec.max_attempts} attempts failed; the last one said: {reason}"
+        failure_reason = stored_texts.ATTEMPTS_EXHAUSTED.render(txn, attempts=work.spec.max_attempts, reason=reason)
     elif len(set(failed_on)) >= limits.poisoned_after_peers:
-        failure_reason = (
-            f"it failed on {len(set(failed_on))} nodes and is held back: {_errors_by_node(txn, work, failed_on)}"
+        failure_reason = stored_texts.FAILED_ON_MANY_NODES.render(
+            txn, count=len(set(failed_on)), errors=_errors_by_node(txn, work, failed_on)
         )
         txn.work.change(work.work, error_class=POISONED)
     elif work.grants - work.grants_before >= GRANTS_PER_ATTEMPT * work.spec.max_attempts:
-        failure_reason = f"it was given to nodes {work.grants} times and never got through; the last said: {reason}"
+        failure_reason = stored_texts.ASSIGNMENTS_EXHAUSTED.render(txn, count=work.grants, reason=reason)
     if failure_reason:
         _dead_letter(txn, work, failure_reason)
         return WorkStatus.FAILED

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+from statemachine import stored_texts
 from statemachine.artifacts import registry as artifact_registry
 from statemachine.cluster import tokens
 from statemachine.commands.peers import (
@@ -58,7 +59,7 @@ def join(txn: Txn, cmd: JoinPeer) -> dict[str, int]:
             )
         if cmd.boot_id != existing.boot_id:
             for job in txn.state.index.live_jobs_of(cmd.peer):
-                job_lifecycle.lose(txn, txn.jobs.require(job), "the machine was started anew, no process survived")
+                job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.MACHINE_REBOOTED.render(txn))
     # The state digest depends on the order of these fields, and on their being written twice for a new node.
     fields: dict[str, Any] = {
         "incarnation": cmd.incarnation,
@@ -152,9 +153,9 @@ def leave(txn: Txn, cmd: LeavePeer) -> bool:
     node = _present(txn, cmd.peer, cmd.incarnation, "the leave request")
     if node.left:
         return True
-    reason = cmd.reason or "it ended"
+    reason = cmd.reason or stored_texts.NODE_EXITED.render(txn)
     for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.lose(txn, txn.jobs.require(job), f"its node left: {reason}")
+        job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.NODE_LEFT.render(txn, reason=reason))
     txn.peers.change(node.peer, status=PeerStatus.DEAD, left=reason)
     txn.emit("PeerLeft", node.peer, reason=reason)
     return True
@@ -174,7 +175,7 @@ def drain(txn: Txn, cmd: DrainPeer) -> bool:
     if node.draining != cmd.drain:
         txn.emit("PeerDrained" if cmd.drain else "PeerUndrained", cmd.peer, reason=cmd.reason)
     if not cmd.drain and node.held_until_ms:
-        quarantine.release(txn, node, "an operator put it back")
+        quarantine.release(txn, node, stored_texts.QUARANTINE_LIFTED.render(txn))
     return cmd.drain
 
 
@@ -235,10 +236,10 @@ def on_due(txn: Txn, node: Peer) -> None:
     if expired_drains:
         txn.peers.change(node.peer, gpu_drains=tuple(d for d in node.gpu_drains if d not in expired_drains))
         for drain in expired_drains:
-            txn.emit("GpuUndrained", node.peer, gpu=drain.gpu, reason="its time is over")
+            txn.emit("GpuUndrained", node.peer, gpu=drain.gpu, reason=stored_texts.GPU_DRAIN_EXPIRED.render(txn))
         return
     if node.held_until_ms and node.held_until_ms <= now:
-        quarantine.release(txn, node, "its time is over")
+        quarantine.release(txn, node, stored_texts.QUARANTINE_EXPIRED.render(txn))
         return
     if node.status is PeerStatus.ALIVE:
         txn.peers.change(node.peer, status=PeerStatus.SUSPECT)
@@ -247,12 +248,12 @@ def on_due(txn: Txn, node: Peer) -> None:
         txn.peers.change(node.peer, status=PeerStatus.DEAD)
         txn.emit("PeerDied", node.peer, silent_ms=str(now - node.heard_at_ms), limit=str(timing.dead_after_ms))
     else:
-        _forget(txn, node, "dead for longer than the retention")
+        _forget(txn, node, stored_texts.NODE_RETENTION_EXPIRED.render(txn))
 
 
 def _forget(txn: Txn, node: Peer, reason: str) -> None:
     for job in txn.state.index.live_jobs_of(node.peer):
-        job_lifecycle.lose(txn, txn.jobs.require(job), f"its node was removed: {reason}")
+        job_lifecycle.lose(txn, txn.jobs.require(job), stored_texts.NODE_REMOVED.render(txn, reason=reason))
     for artifact in txn.state.artifacts.values() if node.peer in txn.state.index.held else ():
         if node.peer in artifact.holders:
             artifact_registry.remove_holder(txn, artifact, node.peer)

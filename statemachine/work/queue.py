@@ -16,6 +16,7 @@ from itertools import islice
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from statemachine import stored_texts
 from statemachine.accounting import speeds
 from statemachine.commands.work import AddWork, AddWork2, AddWork3, CancelWork, ClaimWork, PlaceWork, RetryWork
 from statemachine.errors import Code, Refused
@@ -151,7 +152,9 @@ def take_outputs(txn: Txn, item: Work) -> str:
         matching = [output.digest for output in outputs if take.output in ("", output.path, output.kind)]
         if not matching:
             output_paths = ", ".join(output.path for output in outputs[:10]) or "nothing"
-            return f"{take.work!r} made no {take.output or 'file'}, which {item.work!r} takes; it made {output_paths}"
+            return stored_texts.OUTPUT_MISSING.render(
+                txn, producer=take.work, output=take.output or "file", consumer=item.work, paths=output_paths
+            )
         inputs = (*inputs, Input(take.name, matching[0]))
     if inputs is not item.spec.inputs:
         txn.work.change(item.work, spec=replace(item.spec, inputs=inputs))
@@ -180,7 +183,9 @@ def end_dependents(txn: Txn, item: Work) -> None:
     """Cancel all direct and indirect dependents of a work item that finished without a result."""
     if txn.cluster.feature_level < DEPENDENTS_LEVEL:
         return
-    reason = f"it waited for {item.work!r}, which is {item.status}: {item.reason}"[:1024]
+    reason = stored_texts.DEPENDENCY_ENDED.render(txn, dependency=item.work, status=item.status, reason=item.reason)[
+        :1024
+    ]
     names = [item.work]
     for name in names:
         for dependent in waiting_for(txn, name):
@@ -442,7 +447,7 @@ def on_due(txn: Txn, item: Work) -> None:
     """Expire a pending item whose TTL has passed, or delete a finished item and its jobs after the retention period."""
     if item.status is WorkStatus.PENDING:
         waited_ms = txn.now_ms - item.created_at_ms
-        reason = f"it waited {waited_ms} ms, its time to live was {item.spec.ttl_ms} ms"
+        reason = stored_texts.WORK_EXPIRED.render(txn, waited_ms=waited_ms, ttl_ms=item.spec.ttl_ms)
         expired_item = txn.work.change(item.work, status=WorkStatus.EXPIRED, finished_at_ms=txn.now_ms, reason=reason)
         txn.emit("WorkExpired", item.work, **txn.subject(item.spec))
         end_dependents(txn, expired_item)

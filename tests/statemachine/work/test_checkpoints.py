@@ -112,7 +112,7 @@ def test_a_checkpoint_that_was_forgotten_by_an_operator_is_missed_by_nobody() ->
 
 def test_a_checkpoint_under_a_fence_that_is_over_is_refused() -> None:
     cluster = running(failed("w", "preempted"), bound("w", "b"))
-    cluster.refuses(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "too late")
+    cluster.refuses(SaveCheckpoint("w.1", 1, ONE, 5), Code.ILLEGAL_TRANSITION, "w.1")
     cluster.refuses(SaveCheckpoint("w.2", 1, ONE, 5), Code.STALE_FENCE)
 
 
