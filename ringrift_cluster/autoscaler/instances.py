@@ -1,8 +1,9 @@
-"""What is done next with each rented machine, from the log, its node and what the provider has said.
+"""Chooses the next step for each rented machine from the cluster state, its node's status and the provider's list.
 
-A machine is ours from the moment it is asked for until the provider has lacked it in several lists in a row, over a
-time longer than those are out of date. A node that is heard proves that its machine is there, whatever a list says.
-`create` is called once for a machine, by the leader that wrote it down; `destroy` again and again until it is gone.
+The cluster tracks a machine from the launch request until it is absent from several consecutive provider listings.
+Those listings must span `late_ms`, the time by which a listing may be out of date. A live node proves that its machine
+exists, even if the provider does not list it. `create` is called once per machine, by the leader that recorded the
+machine. `destroy` is retried until the machine is gone.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.settings import Machine, Rentals, Rented
 from statemachine.state import State
 
-#: a provider's `create` and `destroy` are ended after this time
+#: Timeout of the provider's `create` and `destroy` calls.
 CALL_MS = 1_800_000
-#: a machine is gone when so many lists in a row lacked it, over `late_ms`
+#: A machine is gone once it is absent from this many consecutive listings that span `late_ms`.
 LISTS = 3
-#: a `destroy` that failed is tried again after this time
+#: Delay before a failed `destroy` call is retried.
 AGAIN_MS = 60_000
-#: what the jobs of a machine get to end when the money runs out
+#: Time that the jobs on a machine are given to finish when the budget runs out.
 NOTICE_MS = 900_000
 
 
 class Present(Struct, frozen=True):
-    """A machine that the provider has."""
+    """A machine that exists at the provider."""
 
     name: str
     id: str = ""
@@ -40,18 +41,18 @@ class Present(Struct, frozen=True):
 
 
 class ProviderCall(Struct, frozen=True):
-    """The last `create` or `destroy` of this leader for a machine."""
+    """This leader's most recent `create` or `destroy` call for a machine."""
 
     verb: str
-    #: None: it has not ended
+    #: None while the call is in progress.
     ended_ms: int | None = None
     failure: str = ""
-    #: the provider said that it made none, and will not
+    #: True if the provider confirmed that it did not and will not create the machine.
     none_made: bool = False
 
 
 class Missing(Struct, frozen=True):
-    """Lists in a row that lacked a machine, and when the first and the last of them were asked for."""
+    """The number of consecutive listings without a machine, and the request times of the first and the last."""
 
     lists: int
     first_ms: int
@@ -59,53 +60,53 @@ class Missing(Struct, frozen=True):
 
 
 class Write(Struct, frozen=True):
-    """The machine's row changes."""
+    """The step that updates a machine's inventory entry."""
 
     machine: Machine
 
 
 class DrainNode(Struct, frozen=True):
-    """Its node gets no more work."""
+    """The step that stops scheduling new jobs on a machine's node."""
 
     reason: str
-    #: its jobs are stopped then; 0 is never
+    #: Time after which the node's running jobs are stopped; 0 means no deadline.
     deadline_ms: int
 
 
 class Destroy(Struct, frozen=True):
-    """The provider is told to end it; more than one where it made several of one name."""
+    """The step that terminates a machine, including all duplicates that the provider created under its name."""
 
     machines: tuple[Present, ...]
 
 
 class Gone(Struct, frozen=True):
-    """It leaves the log."""
+    """The step that removes a machine from the inventory."""
 
 
 Step = Write | DrainNode | Destroy | Gone
 
 
 def found_by_name(listed: Iterable[Present], machines: Mapping[str, Machine]) -> dict[str, tuple[Present, ...]]:
-    """What is listed, by the names that the log has: a provider may rename a machine that it gave an id."""
-    names = {machine.provider_id: name for name, machine in machines.items() if machine.provider_id}
-    found: dict[str, dict[str, Present]] = {}
-    for one in listed:
-        name = one.name if one.name in machines else names.get(one.id, one.name)
-        found.setdefault(name, {}).setdefault(one.id, one)
-    return {name: tuple(same.values()) for name, same in found.items() if name}
+    """Group the listed machines by inventory name. Renamed machines are matched by their provider ID."""
+    names_by_id = {machine.provider_id: name for name, machine in machines.items() if machine.provider_id}
+    by_name: dict[str, dict[str, Present]] = {}
+    for instance in listed:
+        name = instance.name if instance.name in machines else names_by_id.get(instance.id, instance.name)
+        by_name.setdefault(name, {}).setdefault(instance.id, instance)
+    return {name: tuple(instances.values()) for name, instances in by_name.items() if name}
 
 
-def missing_since(before: Mapping[str, Missing], names: Iterable[str], asked_ms: int) -> dict[str, Missing]:
-    """How long lists have lacked these machines, after one more that was asked for at `asked_ms`."""
-    found = {}
+def missing_since(previous: Mapping[str, Missing], names: Iterable[str], asked_ms: int) -> dict[str, Missing]:
+    """Return the absence records of the named machines, counting one more listing that was requested at `asked_ms`."""
+    absences = {}
     for name in names:
-        old = before.get(name) or Missing(0, asked_ms, asked_ms)
-        found[name] = Missing(old.lists + 1, old.first_ms, asked_ms)
-    return found
+        old = previous.get(name) or Missing(0, asked_ms, asked_ms)
+        absences[name] = Missing(old.lists + 1, old.first_ms, asked_ms)
+    return absences
 
 
 def may_be_in_the_making(machine: Machine | None, call: ProviderCall | None, now_ms: int) -> bool:
-    """Whether a `create` may still run for it: this leader's, or that of the one before."""
+    """Check whether a `create` call by this leader or its predecessor may still be running for a machine."""
     if call is not None:
         return call.verb == "create" and call.ended_ms is None
     rented = machine.rented if machine is not None and not machine.provider_id else None
@@ -113,7 +114,7 @@ def may_be_in_the_making(machine: Machine | None, call: ProviderCall | None, now
 
 
 def is_gone(missing: Missing, call: ProviderCall | None, late_ms: int) -> bool:
-    """Whether the provider has a machine no more."""
+    """Check whether a machine that is missing from the provider's listings can be considered gone."""
     return (call is not None and call.none_made) or (
         missing.lists >= LISTS and missing.last_ms - missing.first_ms >= late_ms
     )
@@ -123,7 +124,7 @@ def next_step(
     state: State,
     name: str,
     machine: Machine,
-    there: Sequence[Present],
+    instances: Sequence[Present],
     call: ProviderCall | None,
     *,
     gone: bool,
@@ -131,10 +132,10 @@ def next_step(
     hurry: bool,
     over_budget: bool = False,
 ) -> Step | None:
-    """Choose the next step for a machine. `there` is what the provider lists of it.
+    """Choose the next step for a machine. `instances` are the provider's list entries for the machine.
 
-    `hurry`: the money runs out, so its jobs get little time to end. Then, and when the machines are `over_budget`,
-    games that cannot be copied do not keep a machine that costs money.
+    `hurry` means that the budget is about to run out, so the machine's jobs get a short deadline. If `hurry` or
+    `over_budget` is set, game files that cannot be copied do not block the termination of a paid machine.
     """
     ending = machine.rented is not None and machine.rented.ending
     if call is not None and call.ended_ms is None:
@@ -145,51 +146,54 @@ def next_step(
         paid = bool(machine.rented and machine.rented.cents) or bool(costs.price_of(state, name))
         if reason := obstacle(state, name, over_budget=paid and (hurry or over_budget), gone=gone):
             return _drain(state, name, reason, hurry=hurry)
-        if call is None or call.verb != "destroy" or _is_due(state, name, call, there, late_ms):
-            return Destroy(tuple(there) or (Present(name, machine.provider_id, machine.address),))
+        if call is None or call.verb != "destroy" or _is_due(state, name, call, instances, late_ms):
+            return Destroy(tuple(instances) or (Present(name, machine.provider_id, machine.address),))
         return None
-    if there and machine.provider_id not in {one.id or name for one in there}:
-        return Write(replace(machine, provider_id=there[0].id or name, address=there[0].address))
+    if instances and machine.provider_id not in {instance.id or name for instance in instances}:
+        return Write(replace(machine, provider_id=instances[0].id or name, address=instances[0].address))
     return None
 
 
-def _is_due(state: State, name: str, call: ProviderCall, there: Sequence[Present], late_ms: int) -> bool:
-    """Whether `destroy` is called once more. After one that went well, lists may be out of date for a while."""
-    since_ms = state.now_ms - (call.ended_ms or 0)
-    return since_ms >= AGAIN_MS if call.failure else since_ms >= late_ms and (bool(there) or is_heard(state, name))
+def _is_due(state: State, name: str, call: ProviderCall, instances: Sequence[Present], late_ms: int) -> bool:
+    """Check whether to call `destroy` again. After a successful call, allow `late_ms` for the listing to catch up."""
+    elapsed_ms = state.now_ms - (call.ended_ms or 0)
+    return (
+        elapsed_ms >= AGAIN_MS if call.failure else elapsed_ms >= late_ms and (bool(instances) or is_heard(state, name))
+    )
 
 
 def obstacle(state: State, node: str, *, over_budget: bool = False, gone: bool = False) -> str:
-    """Say why the machine of a node must not be terminated yet; empty if it may be."""
+    """Return the reason why a node's machine must not be terminated yet, or an empty string if it may be."""
     if any(voter.node == node for voter in state.voters.voters):
-        return f"it votes; `ringrift-node voters remove {node}` comes first"
+        return f"the node is a voter; run `ringrift-node voters remove {node}` first"
     if gone or _is_written_off(state, node):
         return ""
-    heard = is_heard(state, node)
-    if heard and (jobs := state.index.live_jobs_of(node)):
-        return f"{len(jobs)} jobs run on it"
-    if rows := scaling_policy.protected_files(state, node, over_budget=over_budget):
-        return f"it has the last copy of {last_copies.describe(last_copies.summarize(state, node, rows))}"
-    return "it may still get jobs" if heard and not state.peers[node].draining else ""
+    alive = is_heard(state, node)
+    if alive and (jobs := state.index.live_jobs_of(node)):
+        return f"the node is running {len(jobs)} job{'s' * (len(jobs) != 1)}"
+    if artifacts := scaling_policy.protected_files(state, node, over_budget=over_budget):
+        return f"the node has the last copy of {last_copies.describe(last_copies.summarize(state, node, artifacts))}"
+    return "the node is not drained yet" if alive and not state.peers[node].draining else ""
 
 
 def _is_written_off(state: State, node: str) -> bool:
-    """Check whether a node was retired, or is dead and was already silent when its machine was given back.
+    """Check whether a node was removed, or is dead and was already unreachable when its termination was requested.
 
-    A node that falls silent while its files are being copied may only be cut off, so its last copies still count.
+    A node that becomes unreachable while its files are being copied may only be partitioned from the network, so its
+    last copies still block the termination.
     """
     peer, rental = state.peers.get(node), state.rentals.machines.get(node)
-    given_back_ms = (rental and rental.ending_ms) or state.now_ms
-    return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= given_back_ms)
+    termination_ms = (rental and rental.ending_ms) or state.now_ms
+    return peer is None or (peer.status is PeerStatus.DEAD and peer.heard_at_ms <= termination_ms)
 
 
 def _drain(state: State, name: str, reason: str, *, hurry: bool) -> DrainNode | None:
-    """Drain a node once, and give its jobs a deadline once."""
+    """Return a step that drains a node or sets a deadline for its jobs, or None if neither is still needed."""
     peer = state.peers.get(name)
     if peer is None:
         return None
-    late = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
-    return DrainNode(reason, NOTICE_MS if hurry else 0) if late or not peer.draining else None
+    needs_deadline = hurry and not peer.drain_deadline_ms and bool(state.index.live_jobs_of(name))
+    return DrainNode(reason, NOTICE_MS if hurry else 0) if needs_deadline or not peer.draining else None
 
 
 def oddities(
@@ -201,19 +205,31 @@ def oddities(
     late_ms: int,
     rentals: Rentals,
 ) -> Iterator[str]:
-    """What an operator should know of the provider's list, in sentences."""
-    if nobodys := sorted(unknown):
+    """Yield warnings about differences between the provider's list and the cluster's inventory."""
+    if untracked := sorted(unknown):
         yield (
-            f"the provider has {', '.join(nobodys)}, which this cluster's log does not have: "
-            f"`ringrift-node fleet give-back {nobodys[0]}` ends it, if no other cluster uses it"
+            f"the provider lists machines that are not in this cluster's inventory: {', '.join(untracked)}; "
+            f"if no other cluster uses {untracked[0]}, run `ringrift-node fleet terminate {untracked[0]}`"
         )
-    if others := sorted(name for name in present if name.startswith(STEM) and name not in {*rented, *nobodys}):
-        yield f"the provider has {', '.join(others)} too, of another cluster by their names"
-    for name, same in present.items():
-        if len(same) > 1 and name in rented:
-            yield f"the provider has {len(same)} machines called {name} ({', '.join(one.id for one in same)}); all cost"
-    if never := sorted(name for name, missing in hidden.items() if is_gone(missing, None, late_ms)):
-        yield f"the provider does not list {', '.join(never)}, whose nodes are up: do all voters see the same machines?"
-    for name, one in rentals.machines.items():
-        if name in rented and one.ending_ms and state.now_ms - one.ending_ms > late_ms and not obstacle(state, name):
-            yield f"{name} is still there {(state.now_ms - one.ending_ms) // 60_000} min after it was given back"
+    if foreign := sorted(name for name in present if name.startswith(STEM) and name not in {*rented, *untracked}):
+        yield f"the provider also lists machines with the name prefix of another cluster: {', '.join(foreign)}"
+    for name, duplicates in present.items():
+        if len(duplicates) > 1 and name in rented:
+            yield (
+                f"the provider lists {len(duplicates)} machines named {name} "
+                f"({', '.join(instance.id for instance in duplicates)}), and each is billed"
+            )
+    if unlisted := sorted(name for name, missing in hidden.items() if is_gone(missing, None, late_ms)):
+        yield (
+            f"the provider does not list these machines, although their nodes are up: {', '.join(unlisted)}; "
+            "check that the provider command lists the same machines on every voter"
+        )
+    for name, rental in rentals.machines.items():
+        if (
+            name in rented
+            and rental.ending_ms
+            and state.now_ms - rental.ending_ms > late_ms
+            and not obstacle(state, name)
+        ):
+            minutes = (state.now_ms - rental.ending_ms) // 60_000
+            yield f"{name} still exists {minutes} min after its termination was requested"

@@ -1,9 +1,10 @@
-"""Autoscaling: which machines to rent for the work that waits, and which rented ones to give back.
+"""Decides which machines to launch for the pending work, and which rented machines to terminate.
 
-Machines are given back reluctantly: after a long time without a job, when they also miss heartbeats, one at a time, and
-never the last ones or a voter. A machine with the last copy of a file is drained and ends when the file has been
-copied; if its node is silent, it is kept. Only what is paid for in vain ends at once: a machine from which no node
-joins, and what the budget no longer pays for. `autoscaler.runner` carries the decision out.
+Scaling down is conservative. A machine is terminated only after it has been idle for a long time and has also missed
+heartbeats. Machines are terminated one at a time, never below `min_nodes`, and never if they are voters. A machine with
+the last copy of a file is drained and terminated after the file has been copied; if its node is unreachable, the
+machine is kept. These delays do not apply to machines whose node never joins, or to machines that the budget no longer
+covers. `autoscaler.runner` executes the decision.
 """
 
 from __future__ import annotations
@@ -27,24 +28,24 @@ from statemachine.types import Gpu, Needs, PeerFacts
 from statemachine.work import availability
 from statemachine.work.eligibility import EXCLUSIVE_TYPES, input_obstacle, item_obstacle, placement_obstacle
 
-#: items of a type and config that are looked at; the others count like the last of them
+#: Maximum number of items examined per work type and config. The rest are assumed to be like the last one examined.
 LOOKED = 200
-#: a machine is rented when the budgets of the day and the month pay all machines for so many hours, and machines are
-#: given back while they do not pay them for one
+#: A machine is launched only if the daily and monthly budgets cover all machines for this many hours. Machines are
+#: terminated while those budgets cover less than one hour.
 HOURS_PAID = 2
 
 
 class Offer(Struct, frozen=True):
-    """A kind of machine that the provider rents out."""
+    """A machine type that the provider offers."""
 
     type: str
-    #: in an hour, rounded up
+    #: Hourly price, rounded up.
     cents: int
     facts: PeerFacts
 
 
 class WaitingDemand(Struct, frozen=True):
-    """Items that wait for nothing but a node, and are alike."""
+    """A number of pending items with the same work type and resource needs that are waiting only for a node."""
 
     work_type: str
     needs: Needs
@@ -52,75 +53,80 @@ class WaitingDemand(Struct, frozen=True):
 
 
 class ScalingMemory(Struct, frozen=True):
-    """What the leader knows beside the rows."""
+    """Scaling information that the leader keeps in memory, in addition to the cluster state."""
 
-    #: machine to the time since which it has no job
+    #: Time since which each machine has been idle.
     idle_since_ms: Mapping[str, int]
-    #: when a machine was given back last, or this node began to lead
+    #: Time of the most recent termination, or the time at which this node became the leader.
     ended_at_ms: int
     rentals: Rentals = Rentals()
 
 
 class ScalingDecision(Struct, frozen=True):
-    """What should be done now, and why."""
+    """The machines to launch and to terminate now, with the reason."""
 
     rent: tuple[Offer, ...]
-    #: machine to the reason for which it is given back
+    #: Machines to terminate, with the reason for each.
     end: Mapping[str, str]
-    #: nodes that take work, machines on their way, items that wait for a node
+    #: Numbers of schedulable nodes, starting machines, and items that are waiting for a node.
     nodes: int
     coming: int
     waiting: int
     because: str
     spent: RentalCosts = RentalCosts(0, 0, 0)
-    #: the same in one sentence, with what the provider said; `autoscaler.runner` adds it
+    #: One-line summary of the decision and any provider errors. Set by `autoscaler.runner`.
     does: str = ""
 
 
 def decide(state: State, policy: Autoscaling, offers: Sequence[Offer], memory: ScalingMemory) -> ScalingDecision:
-    """What `policy` asks for in this state; the same whether it is carried out or not."""
+    """Return the scaling decision for this state. The result is the same in dry-run mode."""
     rented = {name: machine.rented for name, machine in state.machines().items() if machine.rented is not None}
     nodes = [peer for peer in state.peers.values() if _takes_work(peer)]
     expected = awaited(memory.rentals, state, rented)
-    coming = [one for name, one in rented.items() if name in expected and not one.ending]
+    starting = [rental for name, rental in rented.items() if name in expected and not rental.ending]
     demands = waiting(state)
     items = sum(demand.items for demand in demands)
-    end = {name: why for name, why in _in_vain(state, policy, rented, memory) if not rented[name].ending}
+    to_terminate = {name: reason for name, reason in _in_vain(state, policy, rented, memory) if not rented[name].ending}
     if state.cluster.paused:
-        return ScalingDecision((), end, len(nodes), len(coming), items, "the cluster is paused")
-    rent, why = _rent(state, policy, offers, demands, nodes, rented, coming, memory.rentals)
-    if not rent and not end:
-        end = _end(state, policy, rented, expected, nodes, memory)
-    return ScalingDecision(rent, end, len(nodes), len(coming), items, next(iter(end.values()), why))
+        return ScalingDecision((), to_terminate, len(nodes), len(starting), items, "the cluster is paused")
+    to_launch, reason = _rent(state, policy, offers, demands, nodes, rented, starting, memory.rentals)
+    if not to_launch and not to_terminate:
+        to_terminate = _end(state, policy, rented, expected, nodes, memory)
+    return ScalingDecision(
+        to_launch, to_terminate, len(nodes), len(starting), items, next(iter(to_terminate.values()), reason)
+    )
 
 
 def _takes_work(peer: Peer) -> bool:
-    """Whether a node counts. One that is silent for a moment does, or a fault of the network would rent machines."""
+    """Check whether a node counts as capacity.
+
+    A node that is only briefly unreachable still counts; otherwise a network fault would launch machines.
+    """
     facts = peer.facts
-    there = peer.status is not PeerStatus.DEAD and not peer.draining and peer.role != SSH
-    return there and bool(facts.cpu_slots or facts.gpus)
+    available = peer.status is not PeerStatus.DEAD and not peer.draining and peer.role != SSH
+    return available and bool(facts.cpu_slots or facts.gpus)
 
 
 def waiting(state: State) -> list[WaitingDemand]:
-    """The demands of all items that a node could run now, the most items first."""
+    """Group the items that are ready to run by work type and resource needs, largest group first."""
     live, unserved = state.index.live, cache(partial(availability.unserved, state))
-    found: Counter[tuple[str, Needs]] = Counter()
+    counts: Counter[tuple[str, Needs]] = Counter()
     for work_type, _, group in state.index.groups():
-        last = None
+        last_key = None
         for _, _, name in islice(group.queue, LOOKED):
-            row = state.work[name]
-            if not row.spec.template or item_obstacle(row, state.now_ms, state.work.get, live):
+            item = state.work[name]
+            if not item.spec.template or item_obstacle(item, state.now_ms, state.work.get, live):
                 continue
-            if input_obstacle(row, unserved):
+            if input_obstacle(item, unserved):
                 continue
-            last = work_type, state.needs_of(row.spec)
-            found[last] += 1
+            last_key = work_type, state.needs_of(item.spec)
+            counts[last_key] += 1
             if work_type in EXCLUSIVE_TYPES:
                 break
         else:
-            if last is not None:
-                found[last] += max(len(group.queue) - LOOKED, 0)
-    return [WaitingDemand(work_type, needs, count) for (work_type, needs), count in found.most_common()]
+            if last_key is not None:
+                counts[last_key] += max(len(group.queue) - LOOKED, 0)
+    return [WaitingDemand(work_type, needs, count) for (work_type, needs), count in counts.most_common()]
 
 
 def _rent(
@@ -130,103 +136,120 @@ def _rent(
     demands: Sequence[WaitingDemand],
     nodes: Sequence[Peer],
     rented: Mapping[str, Rented],
-    coming: Sequence[Rented],
+    starting: Sequence[Rented],
     rentals: Rentals,
 ) -> tuple[tuple[Offer, ...], str]:
-    """The cheapest machines that can do the waiting work, and why there are as many."""
-    present = len(nodes) + len(coming)
+    """Return the cheapest machines that can run the pending work, and an explanation of how many were chosen."""
+    node_count = len(nodes) + len(starting)
     items = sum(demand.items for demand in demands)
-    known = {offer.type: offer.facts for offer in offers}
-    steady = (replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes)
-    there = [*steady, *(_node(known[one.type]) for one in coming if one.type in known)]
-    homeless = [demand for demand in demands if not any(_runs(state, node, demand) for node in there)]
-    ratio = f"{items} items wait for {present} nodes, with {policy.pending_per_node} for each as the limit"
-    missing = -(-items // policy.pending_per_node) - present
-    if missing <= 0 and not homeless:
-        return (), ratio
-    pause = policy.up_pause_ms - (state.now_ms - max((one.since_ms for one in rented.values()), default=-(10**12)))
-    if pause > 0:
-        return (), f"{ratio}; machines were rented less than {policy.up_pause_ms // 1000} s ago"
-    room = policy.max_nodes - present
-    if room <= 0:
-        return (), f"{ratio}; max_nodes is {policy.max_nodes}"
-    wanted = min(max(missing, 1), policy.up_at_once, room)
+    facts_by_type = {offer.type: offer.facts for offer in offers}
+    healthy_nodes = (replace(node, status=PeerStatus.ALIVE, held_until_ms=0) for node in nodes)
+    expected_nodes = [
+        *healthy_nodes,
+        *(_node(facts_by_type[rental.type]) for rental in starting if rental.type in facts_by_type),
+    ]
+    unrunnable = [demand for demand in demands if not any(_runs(state, node, demand) for node in expected_nodes)]
+    load_summary = (
+        f"pending items: {items}, nodes: {node_count}, scale-up threshold: {policy.pending_per_node} items per node"
+    )
+    shortfall = -(-items // policy.pending_per_node) - node_count
+    if shortfall <= 0 and not unrunnable:
+        return (), load_summary
+    cooldown_ms = policy.up_pause_ms - (
+        state.now_ms - max((rental.since_ms for rental in rented.values()), default=-(10**12))
+    )
+    if cooldown_ms > 0:
+        return (), f"{load_summary}; the last launch was less than {policy.up_pause_ms // 1000} s ago"
+    headroom = policy.max_nodes - node_count
+    if headroom <= 0:
+        return (), f"{load_summary}; the node limit is reached (max_nodes is {policy.max_nodes})"
+    launch_count = min(max(shortfall, 1), policy.up_at_once, headroom)
     allowed = [offer for offer in offers if not policy.types or offer.type in policy.types]
     if not allowed:
         if not offers:
-            return (), f"{ratio}; no machine can be rented"
-        return (), f"{ratio}; of `types` none can be rented, only {', '.join(offer.type for offer in offers)}"
-    room_of = {offer.type: trials_left(rentals, offer.type, coming) for offer in allowed}
+            return (), f"{load_summary}; no machine type is available"
+        available = ", ".join(offer.type for offer in offers)
+        return (), f"{load_summary}; no machine type listed in `types` is available, only {available}"
+    trials_by_type = {offer.type: trials_left(rentals, offer.type, starting) for offer in allowed}
     costs = Costs(state, policy, rented, rentals)
     chosen: list[Offer] = []
-    why = ratio if missing > 0 else f"no node can run {homeless[0].work_type}"
-    if alone := left_alone(rentals):
-        why += f"; nothing of {', '.join(alone)} is rented, because no node joined from the last machines"
-    # What no node can run goes first, whatever else waits.
-    queue = [*homeless, *(demand for demand in demands if demand not in homeless and missing > 0)]
+    reasons = [load_summary if shortfall > 0 else f"no node can run {unrunnable[0].work_type}"]
+    if suspended_types := left_alone(rentals):
+        reasons.append(f"launches of {', '.join(suspended_types)} are suspended because the last machines never joined")
+    # Items that no existing node can run come first, regardless of the other pending work.
+    queue = [*unrunnable, *(demand for demand in demands if demand not in unrunnable and shortfall > 0)]
     for demand in queue:
-        fits = [offer for offer in allowed if offer.type not in alone and _runs(state, _node(offer.facts), demand)]
+        fits = [
+            offer for offer in allowed if offer.type not in suspended_types and _runs(state, _node(offer.facts), demand)
+        ]
         if not fits:
-            why += f"; the provider has no {'other ' if alone else ''}machine that runs {demand.work_type}"
+            reasons.append(
+                f"the provider has no {'other ' if suspended_types else ''}machine type that runs {demand.work_type}"
+            )
             continue
         offer = min(fits, key=lambda offer: (offer.cents, offer.type))
         for _ in range(-(-demand.items // policy.pending_per_node)):
-            if len(chosen) == wanted:
-                return tuple(chosen), why
-            if (trials := room_of[offer.type]) == 0:
-                why += f"; the first machines of {offer.type} are awaited before there are more"
+            if len(chosen) == launch_count:
+                return tuple(chosen), _join_distinct(reasons)
+            if (trials := trials_by_type[offer.type]) == 0:
+                reasons.append(f"no more {offer.type} machines are launched until one has joined the cluster")
                 break
             if offer.cents and (limit := costs.limit(offer.cents)):
-                why += f"; {offer.type} costs {offer.cents} cents an hour, and {limit}"
+                reasons.append(f"the budget does not cover {offer.type} at {offer.cents} cents per hour: {limit}")
                 break
             chosen.append(offer)
             costs.hour += offer.cents
             if trials is not None:
-                room_of[offer.type] = trials - 1
-    return tuple(chosen), why
+                trials_by_type[offer.type] = trials - 1
+    return tuple(chosen), _join_distinct(reasons)
+
+
+def _join_distinct(reasons: Sequence[str]) -> str:
+    """Join reasons without duplicates, because several demands can reach the same limit."""
+    return "; ".join(dict.fromkeys(reasons))
 
 
 class Costs:
-    """What all rented machines cost beside the budgets."""
+    """Compares the cost of all rented machines with the budgets."""
 
     def __init__(self, state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> None:
-        rows = {name: Rental(one.type, one.cents, state.now_ms) for name, one in rented.items()}
-        machines = rows | dict(rentals.machines)
-        found = spent(replace(rentals, machines=machines), state.now_ms)
-        self.hour = found.hour
-        #: machine to what it costs in an hour
-        self.of = {name: one.cents for name, one in machines.items()}
+        default_records = {name: Rental(rental.type, rental.cents, state.now_ms) for name, rental in rented.items()}
+        machines = default_records | dict(rentals.machines)
+        totals = spent(replace(rentals, machines=machines), state.now_ms)
+        self.hour = totals.hour
+        #: Hourly price of each machine, in cents.
+        self.of = {name: rental.cents for name, rental in machines.items()}
         self._budget_cents = policy.budget_cents
-        #: (of what, budget, spent)
+        #: (period, budget, amount spent) for each daily or monthly budget that is set.
         self._longer = [
             (span, budget, cents)
             for span, budget, cents in (
-                ("24 hours", policy.day_budget_cents, found.day),
-                ("30 days", policy.month_budget_cents, found.month),
+                ("24 hours", policy.day_budget_cents, totals.day),
+                ("30 days", policy.month_budget_cents, totals.month),
             )
             if budget is not None
         ]
 
-    def limit(self, more: int) -> str:
-        """What forbids another machine at this price; empty when nothing does."""
-        if self.hour + more > self._budget_cents:
-            return f"{self.hour} of {self._budget_cents} are spent"
-        return self.unpaid(HOURS_PAID * (self.hour + more))
+    def limit(self, extra_cents: int) -> str:
+        """Describe the budget that prevents another machine at this hourly price, or return an empty string."""
+        if self.hour + extra_cents > self._budget_cents:
+            return f"{self.hour} of {self._budget_cents} cents per hour are already committed"
+        return self.unpaid(HOURS_PAID * (self.hour + extra_cents))
 
     def unpaid(self, cents: int) -> str:
-        """The budget of the day or month that has not as much left; empty when both have."""
-        short = ((span, budget, past) for span, budget, past in self._longer if past + cents > budget)
-        return next((f"{past} of {budget} cents of the last {span} are spent" for span, budget, past in short), "")
+        """Describe the daily or monthly budget that has less than `cents` left, or return an empty string."""
+        exceeded = ((span, budget, used) for span, budget, used in self._longer if used + cents > budget)
+        return next((f"{used} of {budget} cents were spent in the last {span}" for span, budget, used in exceeded), "")
 
 
 def is_short_of_money(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
-    """Whether what is left for the day or month does not pay all machines for another hour."""
+    """Check whether the remaining daily or monthly budget is too small to run all machines for another hour."""
     costs = Costs(state, policy, rented, rentals)
     return bool(costs.unpaid(costs.hour))
 
 
 def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rented], rentals: Rentals) -> bool:
-    """Check whether the machines exceed the hourly budget, or will exceed a longer one within an hour."""
+    """Check whether the machines exceed the hourly budget, or will exceed the daily or monthly one within an hour."""
     costs = Costs(state, policy, rented, rentals)
     return costs.hour > policy.budget_cents or bool(costs.unpaid(costs.hour))
 
@@ -234,27 +257,27 @@ def is_over_budget(state: State, policy: Autoscaling, rented: Mapping[str, Rente
 def _in_vain(
     state: State, policy: Autoscaling, rented: Mapping[str, Rented], memory: ScalingMemory
 ) -> Iterator[tuple[str, str]]:
-    """Machines from which no node joined in time, and those that the budget of the day or month no longer pays for."""
-    known = memory.rentals.machines
-    failed = {name for name in rented if name in known and known[name].node == "failed"}
+    """Yield (machine, reason) for machines whose node did not join in time or that the budgets no longer cover."""
+    records = memory.rentals.machines
+    failed = {name for name in rented if name in records and records[name].node == "failed"}
     for name in failed:
         yield name, f"no node joined from {name} within {(state.now_ms - rented[name].since_ms) // 60_000} min"
     costs = Costs(state, policy, rented, memory.rentals)
-    left = [name for name, one in rented.items() if not one.ending and costs.of[name] and name not in failed]
-    for name in sorted(left, key=lambda name: (len(state.index.live_jobs_of(name)), -costs.of[name], name)):
-        short = costs.unpaid(sum(costs.of[one] for one in left))
-        if short and not _must_stay(state, name, over_budget=True):
-            left.remove(name)
-            yield name, f"{short}, and the rest does not pay all machines for another hour"
+    remaining = [name for name, entry in rented.items() if not entry.ending and costs.of[name] and name not in failed]
+    for name in sorted(remaining, key=lambda name: (len(state.index.live_jobs_of(name)), -costs.of[name], name)):
+        budget_message = costs.unpaid(sum(costs.of[entry] for entry in remaining))
+        if budget_message and not _must_stay(state, name, over_budget=True):
+            remaining.remove(name)
+            yield name, f"{budget_message}, and the remaining budget does not cover all machines for another hour"
 
 
 def _node(facts: PeerFacts) -> Peer:
-    """A node without jobs on such a machine."""
+    """Return a hypothetical idle node with the given resources."""
     return Peer("", 0, "", "follower", "", facts, PeerStatus.ALIVE, 0, 0)
 
 
 def _runs(state: State, node: Peer, demand: WaitingDemand) -> bool:
-    """Whether a node could run such an item if it had no other job."""
+    """Check whether a node could run an item of this demand if the node were idle."""
     return placement_obstacle(node, demand.work_type, demand.needs, (), state.limits) is None
 
 
@@ -266,73 +289,83 @@ def _end(
     nodes: Sequence[Peer],
     memory: ScalingMemory,
 ) -> dict[str, str]:
-    """The machine that has been of no use for the longest time, if it may end."""
+    """Return the longest-idle machine that may be terminated, as {name: reason}, or an empty dictionary."""
     if state.now_ms - memory.ended_at_ms < policy.down_pause_ms:
         return {}
     idle = []
     over_budget = is_over_budget(state, policy, rented, memory.rentals)
-    for name, one in rented.items():
+    for name, rental in rented.items():
         idle_ms = state.now_ms - memory.idle_since_ms.get(name, state.now_ms)
         peer = state.peers.get(name)
         missed = (state.now_ms - peer.heard_at_ms) // state.timing.heartbeat_ms if peer is not None else None
-        if one.ending or name in expected or idle_ms < policy.idle_ms:
+        if rental.ending or name in expected or idle_ms < policy.idle_ms:
             continue
         if missed is not None and missed < policy.failed_checks:
             continue
-        stays = sum(peer.status is PeerStatus.ALIVE and peer.peer != name for peer in nodes)
-        # The end of one that is dead leaves no fewer nodes.
-        spare = stays >= policy.min_nodes or all(peer.peer != name for peer in nodes)
-        if spare and not _must_stay(state, name, over_budget=over_budget and one.cents > 0):
-            silence = "its node was removed" if missed is None else f"missed {missed} heartbeats"
-            idle.append((idle_ms, name, f"{name} had no job for {idle_ms // 60_000} min and {silence}"))
+        remaining_nodes = sum(peer.status is PeerStatus.ALIVE and peer.peer != name for peer in nodes)
+        # Terminating the machine of a dead node does not reduce the number of schedulable nodes.
+        spare = remaining_nodes >= policy.min_nodes or all(peer.peer != name for peer in nodes)
+        if spare and not _must_stay(state, name, over_budget=over_budget and rental.cents > 0):
+            node_status = (
+                "its node was removed" if missed is None else f"missed {missed} heartbeat{'s' * (missed != 1)}"
+            )
+            idle.append((idle_ms, name, f"{name} has been idle for {idle_ms // 60_000} min and {node_status}"))
     if not idle:
         return {}
-    _, name, why = max(idle)
-    return {name: why}
+    _, name, reason = max(idle)
+    return {name: reason}
 
 
 def _must_stay(state: State, name: str, *, over_budget: bool) -> bool:
-    """Check whether a machine is a voter, or holds last copies that cannot be saved because its node is silent."""
+    """Check whether a machine is a voter, or is unreachable and has the last copy of a file."""
     if any(voter.node == name for voter in state.voters.voters):
         return True
     return not is_heard(state, name) and bool(protected_files(state, name, over_budget=over_budget))
 
 
 def idle_since(
-    state: State, before: Mapping[str, int], rented: Mapping[str, Rented], rentals: Rentals
+    state: State, previous: Mapping[str, int], rented: Mapping[str, Rented], rentals: Rentals
 ) -> dict[str, int]:
-    """Since when each rented machine that has or had a node has no job; a new leader finds it in the ended jobs."""
+    """Return the time since which each rented machine has been idle, except for machines that have yet to join.
+
+    A new leader has no previous values and derives them from the finish times of past jobs.
+    """
     names = rented.keys() - awaited(rentals, state, rented)
-    ended = {
+    last_active_ms = {
         name: max(rented[name].since_ms, state.peers[name].joined_at_ms if name in state.peers else 0) for name in names
     }
-    if names - before.keys():
+    if names - previous.keys():
         for job in state.jobs.values():
-            if job.peer in ended:
-                ended[job.peer] = max(ended[job.peer], job.finished_at_ms)
+            if job.peer in last_active_ms:
+                last_active_ms[job.peer] = max(last_active_ms[job.peer], job.finished_at_ms)
     live = state.index.live_jobs_of
-    return {name: state.now_ms if live(name) else before.get(name, ended[name]) for name in names}
+    return {name: state.now_ms if live(name) else previous.get(name, last_active_ms[name]) for name in names}
 
 
 def protected_files(state: State, node: str, *, over_budget: bool) -> list[Artifact]:
-    """Return the last copies that keep a machine rented. Over the budget, games do so only for one copying period."""
-    rows = last_copies.on_node(state, node) if node in state.peers else []
+    """Return the artifacts that block a machine's termination because it has their last copy.
+
+    If the budget is exceeded, game files block the termination only for one copying period.
+    """
+    artifacts = last_copies.on_node(state, node) if node in state.peers else []
     if not over_budget:
-        return rows
+        return artifacts
     expired_ms = state.now_ms - last_copies.COPY_MS
     rental = state.rentals.machines.get(node)
-    # The record of a machine that has just been given back is written after this pass.
-    given_back_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
+    # If the termination was just requested, its time is not recorded until after this pass.
+    termination_ms = (rental.ending_ms or state.now_ms) if rental is not None else 0
     copying = is_heard(state, node)
     return [
-        row for row in rows if row.kind != "games" or (copying and max(given_back_ms, row.created_at_ms) > expired_ms)
+        artifact
+        for artifact in artifacts
+        if artifact.kind != "games" or (copying and max(termination_ms, artifact.created_at_ms) > expired_ms)
     ]
 
 
 def facts_of(
     cpu_slots: int, ram_gb: float, gpus: int = 0, gpu_memory_gb: float = 0.0, labels: Sequence[str] = ()
 ) -> PeerFacts:
-    """What a node on such a machine would say of it."""
+    """Return the resources that a node would report on a machine with this hardware."""
     return PeerFacts(
         cpu_slots=cpu_slots,
         ram_bytes=int(ram_gb * 2**30),

@@ -1,11 +1,11 @@
-"""Calls a provider of machines: a command with the verbs `list`, `create`, `destroy` and `types`, which speaks JSON.
+"""Calls the cloud provider, which is an external command with four subcommands that read and write JSON.
 
-PROVIDER types            what can be rented, and for how much
-PROVIDER list             the machines that are there or on their way
-PROVIDER create < JSON    rent one under a name
-PROVIDER destroy < JSON   give one back; one that is gone is no error
+    PROVIDER types            list the available machine types and their prices
+    PROVIDER list             list the machines that are running or starting
+    PROVIDER create < JSON    launch a machine with the given name
+    PROVIDER destroy < JSON   terminate a machine; succeeds if the machine is already gone
 
-What is odd and harmless is taken: lines before the JSON, more fields, ids that are numbers, one thing named twice.
+Harmless deviations in the output are accepted: lines before the JSON, extra fields, numeric IDs and duplicate entries.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ from ringrift_cluster.autoscaler.instances import CALL_MS, Present
 from ringrift_cluster.autoscaler.policy import Offer, facts_of
 
 ANSWER_S = 60.0
-#: clouds take minutes for a machine
+#: Launching a cloud machine can take several minutes.
 CREATE_S = CALL_MS / 1000
 
 
-class ProviderFailed(Exception):  # noqa: N818 - an answer
-    """What the provider said, in one sentence. A call that failed may have taken effect all the same."""
+class ProviderFailed(Exception):  # noqa: N818 - named after the outcome
+    """A provider call failed. The call may still have taken effect."""
 
 
 class SoldOut(ProviderFailed):
-    """The provider has no such machine, and has made none."""
+    """The requested machine type is unavailable, and the provider did not create a machine."""
 
 
 class MachineType(Struct, frozen=True):
-    """What the provider says of a kind of machine."""
+    """A machine type in the output of the provider's `types` subcommand."""
 
     type: Annotated[str, Meta(min_length=1, max_length=256)]
     price_per_hour: Annotated[float, Meta(ge=0, le=1_000_000)] = 0.0
@@ -51,12 +51,12 @@ class MachineType(Struct, frozen=True):
 
 
 class ListedMachine(Struct, frozen=True):
-    """What the provider says of a machine. It may also list machines without a name, which are not ours."""
+    """A machine in the provider's output. Machines without a name do not belong to this cluster."""
 
     name: Annotated[str, Meta(max_length=256)] | int | None = None
     id: Annotated[str, Meta(max_length=256)] | int | None = None
     address: Annotated[str, Meta(max_length=256)] | None = None
-    #: of `create` alone: why there is no such machine, and none was made
+    #: Set only by `create`: the reason why the type is unavailable and no machine was created.
     sold_out: str = ""
 
     def present(self) -> Present:
@@ -65,87 +65,99 @@ class ListedMachine(Struct, frozen=True):
 
 
 class Wanted(Struct, frozen=True):
-    """What `create` is told: the machine, and how its node finds the cluster."""
+    """The input of `create`: the machine to launch, and the settings that its node needs to join the cluster."""
 
     name: str
     type: str
-    #: the voters, as `ringrift-node serve --cluster` takes them
+    #: The voters, in the format of `ringrift-node serve --cluster`.
     cluster: tuple[str, ...]
-    #: lets this node in, once; empty where no token is asked for
+    #: Single-use token with which the node joins; empty if the cluster does not require tokens.
     join_token: str = ""
-    #: the cluster's authority (PEM); empty without TLS
+    #: The cluster's CA certificate (PEM); empty if TLS is disabled.
     tls_ca: str = ""
 
 
 class Provider:
-    """One provider's command. In it `{python}` is this node's interpreter."""
+    """Runs a provider command. `{python}` in the command is replaced with this node's Python interpreter."""
 
     def __init__(self, command: Sequence[str]) -> None:
         self._command = [part.replace("{python}", sys.executable) for part in command]
 
     async def types(self) -> list[Offer]:
-        found = await self._ask("types", None, list[MachineType], ANSWER_S)
-        # One that is named twice may cost as much as the dearest.
-        by_name = {one.type: one for one in sorted(found, key=lambda one: one.price_per_hour)}
+        machine_types = await self._ask("types", None, list[MachineType], ANSWER_S)
+        # If a type is listed more than once, assume its highest price.
+        by_name = {
+            machine_type.type: machine_type
+            for machine_type in sorted(machine_types, key=lambda machine_type: machine_type.price_per_hour)
+        }
         return [
             Offer(
-                one.type,
-                math.ceil(round(one.price_per_hour * 100, 6)),
-                facts_of(one.cpu_slots, one.ram_gb, one.gpus, one.gpu_memory_gb, one.labels),
+                machine_type.type,
+                math.ceil(round(machine_type.price_per_hour * 100, 6)),
+                facts_of(
+                    machine_type.cpu_slots,
+                    machine_type.ram_gb,
+                    machine_type.gpus,
+                    machine_type.gpu_memory_gb,
+                    machine_type.labels,
+                ),
             )
-            for one in by_name.values()
+            for machine_type in by_name.values()
         ]
 
     async def list(self) -> list[Present]:
-        return [one.present() for one in await self._ask("list", None, list[ListedMachine], ANSWER_S)]
+        return [machine.present() for machine in await self._ask("list", None, list[ListedMachine], ANSWER_S)]
 
-    async def create(self, wanted: Wanted) -> Present:
-        """Raises SoldOut when certainly nothing was made."""
-        made: ListedMachine = await self._ask("create", wanted, ListedMachine, CREATE_S)
-        if made.sold_out:
-            raise SoldOut(made.sold_out)
-        return made.present()
+    async def create(self, request: Wanted) -> Present:
+        """Launch a machine. Raises SoldOut if the provider confirms that it created nothing."""
+        machine: ListedMachine = await self._ask("create", request, ListedMachine, CREATE_S)
+        if machine.sold_out:
+            raise SoldOut(machine.sold_out)
+        return machine.present()
 
     async def destroy(self, machine: Present) -> None:
         await self._ask("destroy", machine, None, CREATE_S)
 
-    async def _ask(self, verb: str, given: object, kind: Any, within_s: float) -> Any:
-        """The answer as a value of this kind; with None it may be anything. Raises ProviderFailed."""
+    async def _ask(self, verb: str, request: object, output_type: Any, timeout_s: float) -> Any:
+        """Run a subcommand and decode its output as `output_type`, or ignore it if that is None.
+
+        Raises ProviderFailed.
+        """
         try:
             process = await asyncio.create_subprocess_exec(
                 *self._command, verb, stdin=-1, stdout=-1, stderr=-1, start_new_session=True
             )
         except OSError as error:
-            raise ProviderFailed(f"{self._command[0]} cannot be started: {error.strerror}") from error
+            raise ProviderFailed(f"cannot run the provider command {self._command[0]}: {error.strerror}") from error
         try:
-            async with asyncio.timeout(within_s):
-                out, err = await process.communicate(msgspec.json.encode(given) if given is not None else b"")
+            async with asyncio.timeout(timeout_s):
+                out, err = await process.communicate(msgspec.json.encode(request) if request is not None else b"")
         except TimeoutError:
-            raise ProviderFailed(f"`{verb}` did not end within {within_s:g} s") from None
+            raise ProviderFailed(f"`{verb}` timed out after {timeout_s:g} s") from None
         finally:
             if process.returncode is None:
                 with contextlib.suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
         if process.returncode:
-            last = err.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            raise ProviderFailed(f"`{verb}` ended with {process.returncode}: {last or 'it said nothing'}")
-        if kind is None:
+            last_line = err.decode("utf-8", "replace").strip().rpartition("\n")[2]
+            raise ProviderFailed(f"`{verb}` exited with code {process.returncode}: {last_line or 'no error output'}")
+        if output_type is None:
             return None
         try:
-            return decode_answer(out, kind)
+            return decode_answer(out, output_type)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise ProviderFailed(f"`{verb}` answered something else than it should: {error}") from error
+            raise ProviderFailed(f"`{verb}` printed invalid output: {error}") from error
 
 
-def decode_answer(out: bytes, kind: Any) -> Any:
-    """Decode the JSON that a command printed, also below lines that a library of it wrote. Raises MsgspecError."""
+def decode_answer(out: bytes, output_type: Any) -> Any:
+    """Decode the JSON in a command's output, skipping any log lines before it. Raises MsgspecError."""
     lines = out.splitlines(keepends=True)
-    for first, line in enumerate(lines):
+    for index, line in enumerate(lines):
         if line.lstrip()[:1] in (b"[", b"{"):
-            answer = b"".join(lines[first:])
+            payload = b"".join(lines[index:])
             with contextlib.suppress(msgspec.DecodeError):
-                msgspec.json.decode(answer)
+                msgspec.json.decode(payload)
                 break
     else:
-        answer = out or b"null"
-    return msgspec.json.decode(answer, type=kind)
+        payload = out or b"null"
+    return msgspec.json.decode(payload, type=output_type)

@@ -18,72 +18,73 @@ from statemachine.state import State
 
 
 class Known(Struct, frozen=True):
-    """What the leader knows beside the rows. A new one begins with nothing, which only delays what is done."""
+    """The leader's in-memory autoscaling state. A new leader starts with an empty one, which only delays actions."""
 
     rentals: Rentals = Rentals()
-    #: machines that may be gone to the lists that lacked them, and the same of those whose nodes are up
+    #: Absence records of the machines that the provider does not list. `missing` has the machines that may be gone, and
+    #: `hidden` has those whose nodes are still up.
     missing: Mapping[str, Missing] = {}
     hidden: Mapping[str, Missing] = {}
-    #: machine to the time since which it has no job
+    #: Time since which each machine has been idle.
     idle_since_ms: Mapping[str, int] = {}
 
 
 class ProviderView(Struct, frozen=True):
-    """What the leader knows of the provider, and of its own calls to it."""
+    """The provider's latest responses, and the status of this leader's calls to the provider."""
 
     cluster_id: str
-    #: what can be rented now, and what all types cost
+    #: The machine types that are currently available, and the prices of all types.
     offers: Sequence[Offer]
     prices: Mapping[str, int]
-    #: what the provider lists, and when it was asked; None: it did not answer
+    #: The provider's machine list (None if there was no response), and the time at which it was requested.
     listed: Sequence[Present] | None
     asked_ms: int
-    #: machine to this leader's last call for it
+    #: This leader's most recent provider call for each machine.
     calls: Mapping[str, ProviderCall]
-    #: when a machine was given back last, or this node began to lead
+    #: Time of the most recent termination, or the time at which this node became the leader.
     ended_at_ms: int
 
 
 class ScalingPlan(Struct, frozen=True):
-    """What is done, first in the log and then at the provider."""
+    """The actions of one round. They are recorded in the cluster state before the provider is called."""
 
     decision: ScalingDecision
     known: Known
     rented: Mapping[str, Machine]
-    #: rows of machines that had been gone and are there again
+    #: Inventory entries to restore for machines that were considered gone but have reappeared.
     returned: Mapping[str, Machine]
     steps: Mapping[str, Step]
-    #: what an operator should know, in sentences
+    #: Warnings for the operator.
     oddities: tuple[str, ...]
 
 
 def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) -> ScalingPlan:
     machines = state.machines()
     rented = {name: machine for name, machine in machines.items() if machine.rented is not None}
-    terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
+    rental_terms = {name: machine.rented for name, machine in rented.items() if machine.rented is not None}
     present = instances.found_by_name(view.listed or (), rented)
     missing, hidden, gone = known.missing, known.hidden, set[str]()
     if view.listed is not None:
-        lacked = {*rented, *unknown(known.rentals, machines)} - present.keys()
-        heard = {name for name in lacked if rentals.is_heard(state, name)}
+        unlisted = {*rented, *unknown(known.rentals, machines)} - present.keys()
+        alive = {name for name in unlisted if rentals.is_heard(state, name)}
         lost = {
             name
-            for name in lacked - heard
+            for name in unlisted - alive
             if not instances.may_be_in_the_making(rented.get(name), view.calls.get(name), view.asked_ms)
         }
         missing = instances.missing_since(missing, lost, view.asked_ms)
-        hidden = instances.missing_since(hidden, heard, view.asked_ms)
+        hidden = instances.missing_since(hidden, alive, view.asked_ms)
         gone = {name for name in lost if instances.is_gone(missing[name], view.calls.get(name), policy.late_ms)}
-    hurry = scaling_policy.is_short_of_money(state, policy, terms, known.rentals)
-    over_budget = scaling_policy.is_over_budget(state, policy, terms, known.rentals)
+    hurry = scaling_policy.is_short_of_money(state, policy, rental_terms, known.rentals)
+    over_budget = scaling_policy.is_over_budget(state, policy, rental_terms, known.rentals)
     steps = {}
     for name, machine in rented.items():
-        there, call = present.get(name, ()), view.calls.get(name)
+        listed_instances, call = present.get(name, ()), view.calls.get(name)
         step = instances.next_step(
             state,
             name,
             machine,
-            there,
+            listed_instances,
             call,
             gone=name in gone,
             late_ms=policy.late_ms,
@@ -92,20 +93,26 @@ def plan(state: State, policy: Autoscaling, known: Known, view: ProviderView) ->
         )
         if step is not None:
             steps[name] = step
-    left = {name for name in gone if name not in rented or isinstance(steps.get(name), Gone)}
-    copies = {name: len(same) for name, same in present.items()}
-    kept = rentals.updated(
-        known.rentals, state, policy, view.cluster_id, rentals.ProviderReport(copies, left, view.prices)
+    removed = {name for name in gone if name not in rented or isinstance(steps.get(name), Gone)}
+    copies = {name: len(duplicates) for name, duplicates in present.items()}
+    new_rentals = rentals.updated(
+        known.rentals, state, policy, view.cluster_id, rentals.ProviderReport(copies, removed, view.prices)
     )
-    idle_since_ms = scaling_policy.idle_since(state, known.idle_since_ms, terms, kept)
-    decision = scaling_policy.decide(state, policy, view.offers, ScalingMemory(idle_since_ms, view.ended_at_ms, kept))
+    idle_since_ms = scaling_policy.idle_since(state, known.idle_since_ms, rental_terms, new_rentals)
+    decision = scaling_policy.decide(
+        state, policy, view.offers, ScalingMemory(idle_since_ms, view.ended_at_ms, new_rentals)
+    )
     return ScalingPlan(
-        decision=replace(decision, spent=rentals.spent(kept, state.now_ms)),
-        known=Known(kept, missing, hidden, idle_since_ms),
+        decision=replace(decision, spent=rentals.spent(new_rentals, state.now_ms)),
+        known=Known(new_rentals, missing, hidden, idle_since_ms),
         rented=rented,
-        returned=rentals.returned(kept, state, present),
+        returned=rentals.returned(new_rentals, state, present),
         steps=steps,
-        oddities=tuple(instances.oddities(state, terms, present, unknown(kept, machines), hidden, policy.late_ms, kept))
+        oddities=tuple(
+            instances.oddities(
+                state, rental_terms, present, unknown(new_rentals, machines), hidden, policy.late_ms, new_rentals
+            )
+        )
         if view.listed is not None
         else (),
     )

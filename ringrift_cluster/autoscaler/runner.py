@@ -1,8 +1,8 @@
-"""`Autoscaler`: has a provider rent and take back machines while this node leads, as the controllers decide.
+"""The autoscaler task, which launches and terminates machines through the provider while this node is the leader.
 
-Each look asks the provider what it has, has `controllers` say what to do, and does it: first in the log, then at the
-provider. A machine's name is in the log before the provider hears of it, so a new leader goes on with what the last one
-began. Machines that are not in the log as rented are never given back.
+Each poll lists the provider's machines, computes a plan (see `reconcile`) and executes it. A machine's name is recorded
+in the cluster state before the provider is called, so a new leader can finish what its predecessor started. Only
+machines that the inventory marks as rented are ever terminated.
 """
 
 from __future__ import annotations
@@ -42,38 +42,38 @@ from statemachine.types import Scope
 log = logging.getLogger("ringrift.scaling")
 
 LOOK_S = 15.0
-#: how often a node checks whether it leads, and a leader whether the setting has changed
+#: Interval between checks for leadership and, on the leader, for changes to the `autoscaling` setting.
 IDLE_S = 1.0
-#: a provider is asked again after this time what it rents out
+#: Time for which the provider's list of machine types is cached.
 TYPES_S = 600.0
-#: a type that could not be rented is tried again after this time
+#: Delay before a machine type that failed to launch is tried again.
 SOLD_OUT_S = 600.0
-#: below it `rentals` are not in the log, and each leader begins anew with them
+#: Feature level from which `rentals` is replicated. Below it, each new leader starts with empty rental records.
 RENTALS_LEVEL = 3
-OFF = "autoscaling is off; `ringrift-node settings change autoscaling enabled=true` turns it on"
+OFF = "autoscaling is disabled; to enable it, run `ringrift-node settings change autoscaling enabled=true`"
 
 
 @dataclass(frozen=True)
 class ClusterAccess:
-    """What a new node is told of the cluster, and what this node's own settings say of autoscaling."""
+    """The connection details that are passed to new nodes, and this node's overrides of the autoscaling setting."""
 
-    #: the voters, as `--cluster` takes them
+    #: Returns the voters in the format of `--cluster`.
     cluster: Callable[[], tuple[str, ...]]
     tls_ca: str = ""
-    #: whether nodes need a token
+    #: Whether nodes need a token to join.
     guarded: bool = False
     min_nodes: int | None = None
     max_nodes: int | None = None
     dry_run: bool | None = None
 
     def policy(self, setting: Autoscaling) -> Autoscaling:
-        """The cluster's setting with what this node's own settings say."""
-        own = {"min_nodes": self.min_nodes, "max_nodes": self.max_nodes, "dry_run": self.dry_run}
-        return replace(setting, **{name: value for name, value in own.items() if value is not None})
+        """Return the cluster's autoscaling setting with this node's overrides applied."""
+        overrides = {"min_nodes": self.min_nodes, "max_nodes": self.max_nodes, "dry_run": self.dry_run}
+        return replace(setting, **{name: value for name, value in overrides.items() if value is not None})
 
 
 class Autoscaler:
-    """Looks at the state every few seconds while this node leads."""
+    """Periodically computes and executes a scaling plan while this node is the leader."""
 
     def __init__(
         self,
@@ -93,34 +93,36 @@ class Autoscaler:
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
         self._fresh_name = fresh_name
-        #: None: this node does not lead, or has not looked yet
+        #: The latest decision; None if this node is not the leader or has not polled yet.
         self.decision: ScalingDecision | None = None
-        #: the last call for each machine; one that runs goes on when this node stops leading
+        #: The most recent provider call for each machine. A running call continues if this node loses leadership.
         self._calls: dict[str, ProviderCall] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        #: the setting at the last look
+        #: The `autoscaling` setting as of the last poll.
         self._setting = Autoscaling()
         self._forget()
 
     def _forget(self) -> None:
-        """Begin anew, as every leader does."""
+        """Reset the in-memory state to that of a new leader."""
         self.decision = None
         self._known = Known()
-        #: the version that the last plan changes the setting `rentals` from; None: it does not
+        #: The version of the `rentals` setting that the last plan replaces; None if the plan does not change it.
         self._rentals_at: int | None = None
-        #: when a machine was given back last, or this node began to lead
+        #: Time of the most recent termination, or the time at which this node became the leader.
         self._ended_at_ms = -1
         self._offers: list[Offer] = []
         self._offers_of: tuple[str, ...] = ()
         self._offers_at_s = 0.0
-        #: types that could not be rented: until when they are left out, and why
+        #: Machine types that failed to launch, with the time until which each is skipped and the error.
         self._sold_out: dict[str, tuple[float, str]] = {}
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics; 0 while another node leads."""
-        found = self.decision
-        wanted = found.nodes + found.coming + len(found.rent) - len(found.end) if found is not None else 0
-        return {"autoscale_suggested_workers": wanted}
+        """Return the suggested number of workers as a metric. The value is 0 unless this node is the leader."""
+        decision = self.decision
+        worker_count = (
+            decision.nodes + decision.coming + len(decision.rent) - len(decision.end) if decision is not None else 0
+        )
+        return {"autoscale_suggested_workers": worker_count}
 
     async def run(self, report: TaskReport) -> None:
         """Run until cancelled."""
@@ -140,16 +142,16 @@ class Autoscaler:
                 await self._pause()
 
     async def _pause(self) -> None:
-        """Until the next look, which comes sooner when somebody changes the setting."""
+        """Wait until the next poll is due or the `autoscaling` setting changes."""
         until = self._monotonic_s() + self._look_s
         while self._monotonic_s() < until:
             await asyncio.sleep(min(IDLE_S, self._look_s))
-            with contextlib.suppress(ReplicaError):  # the next look says why
+            with contextlib.suppress(ReplicaError):  # The next poll reports the error.
                 if (await self._replica.read(lambda state: state.autoscaling)).value != self._setting:
                     return
 
     async def poll(self, report: TaskReport) -> None:
-        """Decide once, say why in the report, and act. Raises ReplicaError and ProviderFailed."""
+        """Compute one scaling plan, describe it in `report` and execute it. Raises ReplicaError or ProviderFailed."""
         setting = self._setting = (await self._replica.read(lambda state: state.autoscaling)).value
         provider = self._provider_of(setting.provider) if setting.provider else None
         failure: ProviderFailed | None = None
@@ -163,14 +165,14 @@ class Autoscaler:
                 listed = await provider.list()
             except ProviderFailed as error:
                 failure = error
-        found = (await self._replica.read(lambda state: self._plan(state, policy, listed, asked_ms))).value
-        report.enabled, report.does = policy.enabled, "; ".join(self._sentences(policy, found, failure))
-        self.decision = replace(found.decision, does=report.does)
+        scaling_plan = (await self._replica.read(lambda state: self._plan(state, policy, listed, asked_ms))).value
+        report.enabled, report.does = policy.enabled, "; ".join(self._sentences(policy, scaling_plan, failure))
+        self.decision = replace(scaling_plan.decision, does=report.does)
         if self._replica.status().role != "leader":
-            return  # The provider took its time, and another node leads.
+            return  # Leadership changed while waiting for the provider.
         if policy.enabled and provider is not None and not policy.dry_run:
-            await self._carry_out(provider, policy, found, may_rent=failure is None)
-        elif policy.enabled and (found.decision.rent or found.decision.end):
+            await self._carry_out(provider, policy, scaling_plan, may_rent=failure is None)
+        elif policy.enabled and (scaling_plan.decision.rent or scaling_plan.decision.end):
             log.info("event=scaling_not_done detail=%s", report.does)
         if failure is not None:
             raise failure
@@ -178,9 +180,9 @@ class Autoscaler:
     def _plan(self, state: State, policy: Autoscaling, listed: list[Present] | None, asked_ms: int) -> ScalingPlan:
         if self._ended_at_ms < 0:
             self._ended_at_ms = state.now_ms
-        now, known = self._monotonic_s(), self._known
+        now, memory = self._monotonic_s(), self._known
         if state.cluster.feature_level >= RENTALS_LEVEL:
-            known = replace(known, rentals=state.rentals)
+            memory = replace(memory, rentals=state.rentals)
         view = ProviderView(
             cluster_id=self._replica.status().cluster_id,
             offers=[offer for offer in self._offers if self._sold_out.get(offer.type, (0.0, ""))[0] <= now],
@@ -190,19 +192,19 @@ class Autoscaler:
             calls=self._calls,
             ended_at_ms=self._ended_at_ms,
         )
-        found = plan(state, policy, known, view)
+        scaling_plan = plan(state, policy, memory, view)
         self._rentals_at = None
-        if state.cluster.feature_level >= RENTALS_LEVEL and found.known.rentals != state.rentals:
-            row = state.settings.get("rentals")
-            self._rentals_at = row.version if row is not None else 0
-        self._known = found.known
+        if state.cluster.feature_level >= RENTALS_LEVEL and scaling_plan.known.rentals != state.rentals:
+            setting = state.settings.get("rentals")
+            self._rentals_at = setting.version if setting is not None else 0
+        self._known = scaling_plan.known
         self._calls = {
-            name: call for name, call in self._calls.items() if name in found.rented or call.ended_ms is None
+            name: call for name, call in self._calls.items() if name in scaling_plan.rented or call.ended_ms is None
         }
-        return found
+        return scaling_plan
 
     async def _learn_offers(self, provider: Provider, command: tuple[str, ...]) -> ProviderFailed | None:
-        """Ask what can be rented, unless that is known. Returns why the provider did not say it."""
+        """Refresh the cached machine types if they are stale. Return the error if the provider call fails."""
         now = self._monotonic_s()
         if command == self._offers_of and now - self._offers_at_s <= TYPES_S:
             return None
@@ -214,40 +216,46 @@ class Autoscaler:
             return error
         return None
 
-    def _sentences(self, policy: Autoscaling, found: ScalingPlan, failure: ProviderFailed | None) -> Iterator[str]:
-        """What is done, or would be, why, and what stands in the way."""
-        yield _sentence(policy, found.decision)
-        if found.rented and not policy.enabled:
-            yield f"{len(found.rented)} machines stay rented until it is turned on"
+    def _sentences(
+        self, policy: Autoscaling, scaling_plan: ScalingPlan, failure: ProviderFailed | None
+    ) -> Iterator[str]:
+        """Yield the parts of the status message: the decision and its reason, then any warnings and errors."""
+        yield _sentence(policy, scaling_plan.decision)
+        if scaling_plan.rented and not policy.enabled:
+            yield f"rented machines keep running until autoscaling is enabled (machines: {len(scaling_plan.rented)})"
         now = self._monotonic_s()
         yield from (
-            f"{kind} cannot be rented now: {why}" for kind, (until, why) in self._sold_out.items() if until > now
+            f"machine type {machine_type} is temporarily unavailable: {reason}"
+            for machine_type, (until, reason) in self._sold_out.items()
+            if until > now
         )
-        yield from found.oddities
+        yield from scaling_plan.oddities
         if failure is not None:
-            yield f"nothing is rented, because the provider failed: {failure}"
+            yield f"no machines are launched because the provider failed: {failure}"
 
-    async def _carry_out(self, provider: Provider, policy: Autoscaling, found: ScalingPlan, *, may_rent: bool) -> None:
-        """Do what was planned. What does not take effect, because somebody else was faster, is planned again."""
-        await self._keep(found.known.rentals)
-        for name, machine in found.returned.items():
+    async def _carry_out(
+        self, provider: Provider, policy: Autoscaling, scaling_plan: ScalingPlan, *, may_rent: bool
+    ) -> None:
+        """Execute a plan. A change that loses to a concurrent update is planned again in the next poll."""
+        await self._keep(scaling_plan.known.rentals)
+        for name, machine in scaling_plan.returned.items():
             log.warning("event=machine_returned machine=%s type=%s", name, machine.rented and machine.rented.type)
             await self._put(name, machine, None)
-        for name, step in found.steps.items():
-            await self._take(provider, name, found.rented[name], step)
-        for name, why in found.decision.end.items():
-            machine = found.rented[name]
-            if await self._put(name, replace(machine, rented=replace(_rented(machine), ending=why)), machine):
+        for name, step in scaling_plan.steps.items():
+            await self._take(provider, name, scaling_plan.rented[name], step)
+        for name, reason in scaling_plan.decision.end.items():
+            machine = scaling_plan.rented[name]
+            if await self._put(name, replace(machine, rented=replace(_rented(machine), ending=reason)), machine):
                 self._ended_at_ms = self._replica.status().clock_ms
-                log.info("event=machine_ending machine=%s reason=%s", name, why)
-        # Afterwards, so that a leader that dies in between leaves no machine beside the one that replaces it.
-        for offer in found.decision.rent if may_rent else ():
+                log.info("event=machine_ending machine=%s reason=%s", name, reason)
+        # Launch last, so that a leader crash cannot leave both a machine and its replacement running.
+        for offer in scaling_plan.decision.rent if may_rent else ():
             await self._rent(provider, policy, offer)
 
-    # --- one machine --------------------------------------------------------------------------------
+    # --- Operations on one machine ------------------------------------------------------------------
 
     async def _rent(self, provider: Provider, policy: Autoscaling, offer: Offer) -> None:
-        """Write a new machine down, then have it made."""
+        """Add a new machine to the inventory, then ask the provider to create it."""
         status = self._replica.status()
         name = f"{stem_of(status.cluster_id)}{self._fresh_name()}"
         machine = Machine(rented=Rented(offer.type, offer.cents, status.clock_ms))
@@ -256,21 +264,21 @@ class Autoscaler:
             self._call(name, "create", lambda: self._create(provider, policy, name, machine))
 
     async def _take(self, provider: Provider, name: str, machine: Machine, step: Step) -> None:
-        """Take the next step with a machine."""
+        """Execute the next step for a machine."""
         match step:
             case Write(changed):
                 await self._put(name, changed, machine)
             case DrainNode(reason, deadline_ms):
                 log.info("event=machine_waits machine=%s reason=%s", name, reason)
-                why = "its machine is given back"
-                await self._propose(DrainPeer(peer=name, drain=True, reason=why, deadline_ms=deadline_ms))
+                drain_reason = "its machine is being terminated"
+                await self._propose(DrainPeer(peer=name, drain=True, reason=drain_reason, deadline_ms=deadline_ms))
             case Destroy(machines):
                 self._call(name, "destroy", lambda: self._destroy(provider, machines))
             case Gone():
                 await self._let_go(name, machine)
 
     def _call(self, name: str, verb: str, call: Callable[[], Awaitable[None]]) -> None:
-        """Call the provider in the background, where it may take minutes."""
+        """Run a provider call in the background, because it may take minutes."""
 
         async def run() -> None:
             failure, none_made = "", False
@@ -288,25 +296,25 @@ class Autoscaler:
         task.add_done_callback(self._tasks.discard)
 
     async def _create(self, provider: Provider, policy: Autoscaling, name: str, machine: Machine) -> None:
-        place, kind = self._place, _rented(machine).type
-        token = await self._join_token(name, join_ms(policy)) if place.guarded else ""
+        access, machine_type = self._place, _rented(machine).type
+        token = await self._join_token(name, join_ms(policy)) if access.guarded else ""
         try:
-            made = await provider.create(Wanted(name, kind, place.cluster(), token, place.tls_ca))
+            instance = await provider.create(Wanted(name, machine_type, access.cluster(), token, access.tls_ca))
         except ProviderFailed as error:
-            self._sold_out[kind] = self._monotonic_s() + SOLD_OUT_S, str(error)
+            self._sold_out[machine_type] = self._monotonic_s() + SOLD_OUT_S, str(error)
             raise
-        log.info("event=machine_rented machine=%s type=%s id=%s", name, kind, made.id)
-        await self._put(name, replace(machine, provider_id=made.id or name, address=made.address), machine)
+        log.info("event=machine_rented machine=%s type=%s id=%s", name, machine_type, instance.id)
+        await self._put(name, replace(machine, provider_id=instance.id or name, address=instance.address), machine)
 
     async def _destroy(self, provider: Provider, machines: tuple[Present, ...]) -> None:
         for machine in machines:
             await provider.destroy(machine)
 
     async def _let_go(self, name: str, machine: Machine) -> None:
-        """The provider has it no more: it was given back, reclaimed, ended by somebody, or never made."""
+        """Remove a machine from the inventory because it was terminated, reclaimed or never created."""
         ending = _rented(machine).ending
-        known = (await self._replica.read(lambda state: name in state.peers)).value
-        if ending and known and not await self._propose(RemovePeer(peer=name, reason="its machine was given back")):
+        has_node = (await self._replica.read(lambda state: name in state.peers)).value
+        if ending and has_node and not await self._propose(RemovePeer(peer=name, reason="its machine was terminated")):
             return
         event = "machine_given_back" if ending else "machine_gone"
         log.info("event=%s machine=%s id=%s", event, name, machine.provider_id)
@@ -324,35 +332,39 @@ class Autoscaler:
         await self._propose(token)
         return secret
 
-    # --- the log ------------------------------------------------------------------------------------
+    # --- Changes to the cluster state ---------------------------------------------------------------
 
-    async def _keep(self, kept: Rentals) -> None:
-        """Keep `rentals` in the log, unless somebody changed them since the plan was made. Raises ReplicaError."""
+    async def _keep(self, rentals: Rentals) -> None:
+        """Store the `rentals` setting if the plan changed it.
+
+        Raises ReplicaError if the update is rejected, for example because of a concurrent change.
+        """
         if self._rentals_at is not None and not await self._set(
-            "rentals", settings_codec.encode(kept), self._rentals_at
+            "rentals", settings_codec.encode(rentals), self._rentals_at
         ):
             raise ReplicaError(
-                "the setting `rentals` was not taken, so nothing is done; `event=scaling_refused` says why"
+                "this autoscaling round was skipped because the update of the `rentals` setting was rejected; "
+                "see `event=scaling_refused` in the node log"
             )
 
     async def _put(self, name: str, machine: Machine | None, before: Machine | None) -> bool:
-        """Change a machine in the log if it is still as it was seen; null removes it."""
+        """Update a machine's inventory entry if it still equals `before`. A `machine` of None removes the entry."""
         key = f"{PREFIX}{name}"
 
         def version(state: State) -> int:
-            row = state.settings.get(key)
-            return row.version if row is not None and state.machines()[name] == before else 0
+            setting = state.settings.get(key)
+            return setting.version if setting is not None and state.machines()[name] == before else 0
 
-        seen = (await self._replica.read(version)).value
-        if before is not None and not seen:
+        current_version = (await self._replica.read(version)).value
+        if before is not None and not current_version:
             return False
-        return await self._set(key, settings_codec.encode(machine) if machine is not None else "", seen)
+        return await self._set(key, settings_codec.encode(machine) if machine is not None else "", current_version)
 
     async def _set(self, name: str, value: str, version: int) -> bool:
         return await self._propose(ChangeSetting(name=name, value=value, expected_version=version, by="autoscaling"))
 
     async def _propose(self, command: Command) -> bool:
-        """Returns whether it took effect."""
+        """Propose a command and return whether it was accepted."""
         (result,) = (await self._replica.propose([encode_command(command)])).results
         if isinstance(result, Rejected):
             level = logging.INFO if result.code in (Code.CONFLICT, Code.ILLEGAL_TRANSITION) else logging.WARNING
@@ -366,13 +378,16 @@ def _rented(machine: Machine) -> Rented:
 
 
 def _sentence(policy: Autoscaling, decision: ScalingDecision) -> str:
-    """What is done, or would be, and why."""
-    kinds = Counter((offer.type, offer.cents) for offer in decision.rent)
-    acts = [f"rent {count} x {kind} at {cents} cents an hour" for (kind, cents), count in kinds.items()]
-    acts += [f"give {name} back" for name in decision.end]
+    """Describe a scaling decision and its reason in one line."""
+    launch_counts = Counter((offer.type, offer.cents) for offer in decision.rent)
+    actions = [
+        f"launch {count} x {machine_type} at {cents} cents per hour"
+        for (machine_type, cents), count in launch_counts.items()
+    ]
+    actions += [f"terminate {name}" for name in decision.end]
     if not policy.enabled:
         return f"{OFF}; {decision.because}"
     if not policy.provider:
-        return f"no provider is set, so nothing is done; {decision.because}"
-    act = " and ".join(acts) or "nothing to do"
-    return f"{'dry run: would ' if acts and policy.dry_run else ''}{act}; {decision.because}"
+        return f"no provider is configured, so no action is taken; {decision.because}"
+    summary = " and ".join(actions) or "nothing to do"
+    return f"{'dry run: would ' if actions and policy.dry_run else ''}{summary}; {decision.because}"

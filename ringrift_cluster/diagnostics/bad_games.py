@@ -1,4 +1,4 @@
-"""The games files that a failed training points to, so that an operator can remove them."""
+"""Identifies the game files that may have caused a training job to fail, so that an operator can remove them."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ from statemachine.schema.work import Work, WorkStatus
 from statemachine.state import State
 from statemachine.work.window import inputs_of
 
-#: An error that mentions more files is listing the program's arguments.
+#: An error that mentions more files than this is assumed to be echoing the command's arguments.
 MAX_NAMED = 3
-#: the name of an input without its extension, or the name of a file in a node's store
+#: Matches the name of an input file without its extension, or the SHA-256 digest of an artifact.
 _FILE = re.compile(r"games-[0-9]{4,}|[0-9a-f]{64}")
 
 
 def failed_training(state: State, key: str) -> Work | None:
-    """Return the latest failed training or step since the config's last model, unless a file of it was removed."""
+    """Return the latest failed training or preprocessing item since the config's last model.
+
+    Return None if there is no such item, or if one of its input files has since been removed.
+    """
     totals = state.totals.get(key)
-    trainings, _ = numbered(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
-    # The last one may be a retry that is still running.
-    for training in reversed(trainings[-2:]):
+    training_items, _ = numbered(state, f"training-{key}-g{(totals.generations if totals else 0) + 1}")
+    # The newest training item may be a retry that is still running, so also check its predecessor.
+    for training in reversed(training_items[-2:]):
         chain = training_chain(state, training)
         if any(digest not in state.artifacts for digest in chain[-1].reads):
             return None
@@ -32,7 +35,7 @@ def failed_training(state: State, key: str) -> Work | None:
 
 
 def advice(state: State, failed: Work) -> str:
-    """Name the files that may have caused a failure, and the command that removes them; empty without a suspect."""
+    """Return a message with the suspect game files and the command that removes them, or an empty string."""
     key = failed.spec.config
     reader = training_chain(state, failed)[-1]
     games = {
@@ -41,26 +44,26 @@ def advice(state: State, failed: Work) -> str:
         if file.name.startswith("games-") and file.digest in state.artifacts
     }
     mentioned = set(_FILE.findall(failed.reason))
-    suspects = [row for name, row in games.items() if name in mentioned or row.digest in mentioned]
-    evidence = "the error names"
+    suspects = [artifact for name, artifact in games.items() if name in mentioned or artifact.digest in mentioned]
+    evidence = "the error mentions"
     if not 0 < len(suspects) <= MAX_NAMED:
         since = _last_training_seq(state, key)
-        suspects = [row for row in games.values() if not row.job and row.seq > since]
-        evidence = "no training has succeeded with the imported"
+        suspects = [artifact for artifact in games.values() if not artifact.job and artifact.seq > since]
+        evidence = "no training job has succeeded since the import of"
     if not suspects:
         return ""
     shown = suspects[:MAX_NAMED]
     more = f" and {len(suspects) - len(shown)} more in `games list`" if len(suspects) > len(shown) else ""
-    command = f"ringrift-node games remove {key} {' '.join(row.digest[:12] for row in shown)}"
-    return f"{evidence} {', '.join(map(_title, shown))}{more}; if the games are at fault, run `{command}`"
+    command = f"ringrift-node games remove {key} {' '.join(artifact.digest[:12] for artifact in shown)}"
+    return f"{evidence} {', '.join(map(_title, shown))}{more}; if these games caused the failure, run `{command}`"
 
 
-def _title(row: Artifact) -> str:
-    return f"{row.digest[:12]} ({row.name!r})" if row.name else row.digest[:12]
+def _title(artifact: Artifact) -> str:
+    return f"{artifact.digest[:12]} ({artifact.name!r})" if artifact.name else artifact.digest[:12]
 
 
 def _last_training_seq(state: State, key: str) -> int:
-    """Return the sequence number at which the config's last successful training chose its files; 0 if none did."""
+    """Return the sequence number at which the config's last successful training job selected its files, or 0."""
     for _, digest in reversed(state.index.models.get(key, ())):
         model = state.models[digest]
         if model.work.startswith(f"training-{key}-"):

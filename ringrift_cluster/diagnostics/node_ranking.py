@@ -1,4 +1,4 @@
-"""The order in which nodes would get an item of some type and config, and what keeps it from each of them now."""
+"""Ranks the nodes for a work type and config, and explains why each node cannot start such an item now."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from statemachine.work.project_versions import lacked_of
 
 
 def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
-    """Those that have room, best first, then those that would have it if they were well and idle."""
+    """Return the nodes with free capacity, best first, then the nodes that would qualify if healthy and idle."""
     settings = state.config(config)
     stage = settings.stages.get(work_type) if settings is not None else None
     template = stage.template if stage is not None else ""
@@ -34,26 +34,26 @@ def ranked_nodes(state: State, work_type: str, config: str) -> list[RankedNode]:
             return look_for_training(state, TrainingDemand(work_type, needs, waits=True, lacked=lacked), peer, jobs)
         return nodes.for_work.look(state, demand_of(state, work_type, config, needs, template), peer, jobs)
 
-    found = []
+    ranking = []
     for peer in state.peers.values():
         jobs = [state.jobs[job] for job in state.index.live_jobs_of(peer.peer)]
-        now = look(peer, jobs)
-        offer = now or look(at_best(peer), ())
+        current_offer = look(peer, jobs)
+        offer = current_offer or look(at_best(peer), ())
         if offer is None:
             continue
-        place = place_of(state, peer, jobs, offer)
-        names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
-        row = RankedNode(
+        sort_key = place_of(state, peer, jobs, offer)
+        gpu_names = {gpu.uuid: gpu.name for gpu in peer.facts.gpus}
+        ranked_node = RankedNode(
             node=peer.peer,
-            gpus=[names[uuid] for uuid in offer.gpus],
+            gpus=[gpu_names[uuid] for uuid in offer.gpus],
             power=-offer.cost[-1],
-            leaves_gpus=bool(names) and not offer.gpus,
+            leaves_gpus=bool(gpu_names) and not offer.gpus,
             suits=offer.suits,
             loaded=is_loaded(peer),
-            free_slots=-place[1],
-            failures=place[2],
+            free_slots=-sort_key[1],
+            failures=sort_key[2],
             waits_for=len(offer.jobs),
-            obstacle="" if now else reasons.of_room(peer, work_type, needs, lacked).detail,
+            obstacle="" if current_offer else reasons.of_room(peer, work_type, needs, lacked).detail,
         )
-        found.append((now is None, place, row))
-    return [row for _, _, row in sorted(found, key=lambda one: one[:2])]
+        ranking.append((current_offer is None, sort_key, ranked_node))
+    return [ranked_node for _, _, ranked_node in sorted(ranking, key=lambda entry: entry[:2])]

@@ -1,4 +1,4 @@
-"""Why nothing of a stage of the loop is queued."""
+"""Explains why a pipeline stage has no queued work items."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from statemachine.work.window import learnt_from
 
 
 def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
-    """Why nothing of a stage is queued."""
+    """Return the reason why a pipeline stage has no queued work items."""
     if state.cluster.paused:
         return f"the cluster is paused: {state.cluster.pause_reason or 'by an operator'}"
     if not config.enabled:
@@ -27,55 +27,63 @@ def idle_stage(state: State, key: str, config: GameConfig, name: str) -> str:
         return (misfit(state, branch) if branch is not None else "") or f"config/{game} is not enabled"
     if name == "initial":
         if any(may_be_first(state, key, digest) for digest in queries.candidates(state, key)):
-            return f"made; it plays {' and '.join(config.gate.baselines[:1]) or 'nobody'} before it is used"
-        return _made_again(state, key, name) or "the leader queues it in a moment"
+            opponent = " and ".join(config.gate.baselines[:1]) or "no baseline"
+            return f"the initial model exists and is checked against {opponent} before it is used"
+        return _made_again(state, key, name) or "the leader will queue this stage shortly"
     if name == "evaluation":
         return _idle_evaluation(state, key)
     totals = learnt_from(state, key)
-    new = totals.new_games if totals else 0
+    new_games = totals.new_games if totals else 0
     if name == "selfplay":
         if not queries.champion(state, key):
-            return "waits for the first model"
+            return "waiting for the first model"
         if (failing := failing_selfplay(state, key)) is not None:
             return failing.sentence(state.now_ms)
-        if enough := target_reached(state, key):
-            return enough
-        if config.selfplay.ahead_games and new >= config.selfplay.ahead_games:
+        if target_message := target_reached(state, key):
+            return target_message
+        if config.selfplay.ahead_games and new_games >= config.selfplay.ahead_games:
             if failed := bad_games.failed_training(state, key):
                 hint = bad_games.advice(state, failed) or f"see `ringrift-node work show {failed.work}`"
-                return f"{new} games wait for a training, but {failed.work} failed: {hint}"
+                return f"{failed.work} failed (games waiting for training: {new_games}): {hint}"
             game = state.index.game_of(key)
-            more = f"`ringrift-node settings change config/{game} selfplay.ahead_games=N` has more played"
-            ahead = config.selfplay.ahead_games
-            return f"{new} games wait for a training, and no more than {ahead} are played ahead; {more}"
-        return "the leader queues some in a moment" if config.selfplay.stock else "its stock is 0"
+            hint_command = (
+                f"to raise the limit, run `ringrift-node settings change config/{game} selfplay.ahead_games=N`"
+            )
+            games_limit = config.selfplay.ahead_games
+            return (
+                f"self-play is paused until the next training job (new games: {new_games}, limit: {games_limit}); "
+                f"{hint_command}"
+            )
+        return "the leader will queue self-play shortly" if config.selfplay.stock else "selfplay.stock is set to 0"
     if training := state.index.unique.get(f"training/{key}", ""):
-        return f"done for {training}"
-    if new < config.training.games_between:
-        return f"waits for {config.training.games_between - new} more games"
+        return f"completed for {training}"
+    if new_games < config.training.games_between:
+        needed = config.training.games_between - new_games
+        return f"waiting for {needed} more game{'s' * (needed != 1)}"
     if not queries.champion(state, key) and key not in state.index.models:
-        return "waits for the first model"
+        return "waiting for the first model"
     if (waiting := len(untested_candidates(state, key))) >= config.training.max_candidates:
-        return f"waits for the verdict on {waiting} candidates"
-    return _made_again(state, key, name) or "the leader queues it in a moment"
+        return f"waiting for the gating decision on {waiting} candidate model{'s' * (waiting != 1)}"
+    return _made_again(state, key, name) or "the leader will queue this stage shortly"
 
 
 def _idle_evaluation(state: State, key: str) -> str:
     running = open_tests(state, key, GauntletStatus.RUNNING)
     if running:
-        return f"{running[0].spec.gauntlet} has {games_of(running[0].tally)} games, more in a moment"
-    return "its candidates wait" if queries.candidates(state, key) else "waits for a candidate"
+        games = games_of(running[0].tally)
+        return f"{running[0].spec.gauntlet} has played {games} game{'s' * (games != 1)}; more will be queued shortly"
+    return "candidate models are awaiting evaluation" if queries.candidates(state, key) else "waiting for a candidate"
 
 
 def _made_again(state: State, key: str, name: str) -> str:
-    """Why the last item of a stage failed; it is made again after a while."""
+    """Describe the failure of a stage's last item if the item will be retried, or return an empty string."""
     totals = state.totals.get(key)
     stem = f"initial-{key}" if name == "initial" else f"training-{key}-g{(totals.generations if totals else 0) + 1}"
     end = "" if name in ("initial", "training") else f"-{name}"
-    rows, _ = numbered(state, stem, end=end)
-    last = rows[-1] if rows else None
+    items, _ = numbered(state, stem, end=end)
+    last = items[-1] if items else None
     if last is None or last.status is WorkStatus.COMPLETED or not again_at_ms(state, last):
         return ""
     failed = bad_games.failed_training(state, key) if last.status is WorkStatus.FAILED else None
     hint = bad_games.advice(state, last) if failed is last else ""
-    return f"{last.work} is {last.status} and is made again after a while: {hint and hint + ': '}{last.reason[:300]}"
+    return f"{last.work} ({last.status}) will be retried after a delay: {hint and hint + ': '}{last.reason[:300]}"

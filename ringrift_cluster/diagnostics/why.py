@@ -1,6 +1,7 @@
-"""Why an item waits and why a node idles: what the next placement decides, in words.
+"""Explains why a work item is pending and why a node is idle.
 
-Placement itself is asked, so an item without a reason is one that it places, and a node without a reason gets a job.
+The explanations come from computing the scheduler's next pass. If no reason is reported, that pass places the item or
+assigns a job to the node.
 """
 
 from __future__ import annotations
@@ -31,20 +32,20 @@ from statemachine.work import availability
 from statemachine.work.eligibility import Obstacle, input_obstacle, item_obstacle, peer_obstacle, placement_obstacle
 from statemachine.work.project_versions import lacked_of
 
-#: nodes that are asked about an item, and types and configs of items about a node; of more, some that are spread evenly
+#: Maximum number of nodes examined per item, and of queues examined per node. Larger sets are sampled evenly.
 MAX_ASKED = 1_000
-#: pending items of a type and config that are looked at for one that lacks only a node
+#: Maximum number of items per queue that are searched for one that is waiting only for a node.
 MAX_ITEMS = 16
-#: reasons that a sentence names
+#: Maximum number of reasons listed in one message.
 MAX_NAMED = 3
-#: what ends an obstacle of a node, where its own sentence does not say it
+#: Advice for each node obstacle code whose own message does not include a remedy.
 REMEDIES = {
-    "draining": "`ringrift-node undrain {node}` puts it back",
-    "held": "`ringrift-node undrain {node}` ends that",
-    "peer_suspect": "it gets work again once it is heard; if its process has ended, start it again",
-    "peer_dead": "start it again",
-    "peer_left": "start it again",
-    "disk": "make room on its disk",
+    "draining": "run `ringrift-node undrain {node}` to resume scheduling",
+    "held": "run `ringrift-node undrain {node}` to lift the quarantine",
+    "peer_suspect": "scheduling resumes when the node sends heartbeats again; if its process has exited, restart it",
+    "peer_dead": "restart the node",
+    "peer_left": "restart the node",
+    "disk": "free disk space on the node",
 }
 
 
@@ -52,7 +53,10 @@ T = TypeVar("T")
 
 
 class Reasons:
-    """Answers about one state. While that changes, they rest on the turn of placement that the first of them needed."""
+    """Explains the status of items and nodes in one cluster state.
+
+    The scheduling pass is computed on first use and is reused even if the state changes later.
+    """
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -61,217 +65,233 @@ class Reasons:
     def _next(self) -> Pass:
         return next_pass(self._state, everywhere=True)
 
-    # --- items ------------------------------------------------------------------------------------------------------
+    # --- Work items -------------------------------------------------------------------------------------------------
 
-    def of_item(self, row: Work) -> Why:
-        """Why an item is where it is."""
-        if row.status is WorkStatus.PENDING:
-            return self._of_pending(row)
-        if row.status not in LIVE_WORK:
-            return Why(row.status, row.reason or f"it is {row.status}")
-        job = self._state.jobs[row.job]
-        sentence = f"{row.status} as job {job.job} on {job.peer}, which is {job.actual}"
+    def of_item(self, item: Work) -> Why:
+        """Explain a work item's current status."""
+        if item.status is WorkStatus.PENDING:
+            return self._of_pending(item)
+        if item.status not in LIVE_WORK:
+            return Why(item.status, item.reason or f"it is {item.status}")
+        job = self._state.jobs[item.job]
+        message = f"{item.status} as job {job.job} on {job.peer}, which is {job.actual}"
         if job.desired == "stop":
-            sentence += f" and has been told to stop: {job.reason}"
-        if again := job.restarts:
-            sentence += (
-                f"; its program failed there {again.count} times and was started again, the last time"
-                f" ({again.error_class}): {again.error}"
+            message += f" and has been asked to stop: {job.reason}"
+        if restarts := job.restarts:
+            message += (
+                f"; its process failed and was restarted {restarts.count} time{'s' * (restarts.count != 1)} on that"
+                f" node, last error ({restarts.error_class}): {restarts.error}"
             )
-        return Why(row.status, sentence)
+        return Why(item.status, message)
 
     def stalled(self) -> Why | None:
-        """When items wait, nothing runs and nothing is about to start: why the most urgent one waits."""
+        """Explain why the most urgent item is pending, or return None if a job is running or about to start."""
         if self._state.index.live_total or not self._state.index.work_by_status[WorkStatus.PENDING]:
             return None
-        if self._halt() is None and not all(room.jobs for room in self._next.given.values()):
+        if self._halt() is None and not all(allocation.jobs for allocation in self._next.given.values()):
             return None
-        first = queries.pending(self._state, limit=1)[0]
-        found = self.of_item(first)
-        return replace(found, sentence=f"{first.work}: {found.sentence}") if found.reasons else None
+        first_item = queries.pending(self._state, limit=1)[0]
+        explanation = self.of_item(first_item)
+        return (
+            replace(explanation, sentence=f"{first_item.work}: {explanation.sentence}") if explanation.reasons else None
+        )
 
-    def lets_others_pass(self, row: Work) -> bool:
-        """Whether a pending item lacks only room, and more urgent work has that on every node that could run it, or
-        had it until lately."""
-        state, spec = self._state, row.spec
-        if self._halt() or self._of_itself(row):
+    def lets_others_pass(self, item: Work) -> bool:
+        """Check whether a pending item is delayed only by more urgent work.
+
+        This is the case if more urgent work occupies, or recently occupied, every node that could run the item.
+        """
+        state, spec = self._state, item.spec
+        if self._halt() or self._of_itself(item):
             return False
-        room = self._next.given.get(row.work)
-        if room is not None and not room.jobs:
-            # It starts in a moment, unless nothing has changed for long.
-            return any(one.at_ms > state.now_ms - state.timing.alarm_after_ms for one in state.usage.values())
-        own = self._next.balance.place(row)
-        if verdict_goes_on(state) and own.first >= Awaited.TRAINING:
+        allocation = self._next.given.get(item.work)
+        if allocation is not None and not allocation.jobs:
+            # The item is about to start, unless the cluster has been inactive for a long time.
+            return any(usage.at_ms > state.now_ms - state.timing.alarm_after_ms for usage in state.usage.values())
+        urgency = self._next.balance.place(item)
+        if verdict_goes_on(state) and urgency.first >= Awaited.TRAINING:
             return True
         demand = demand_of(state, spec.work_type, spec.config, state.needs_of(spec), spec.template)
-        rooms = nodes_of(state).for_work
-        able = [peer for peer in _spread(list(state.peers.values())) if rooms.look(state, demand, peer, ())]
-        first = {peer.peer: [job for job in rooms.jobs(peer.peer) if self._urgency(job) < own] for peer in able}
-        return bool(able) and not any(rooms.look(state, demand, peer, first[peer.peer]) for peer in able)
+        allocator = nodes_of(state).for_work
+        capable_nodes = [
+            peer for peer in _spread(list(state.peers.values())) if allocator.look(state, demand, peer, ())
+        ]
+        urgent_jobs = {
+            peer.peer: [job for job in allocator.jobs(peer.peer) if self._urgency(job) < urgency]
+            for peer in capable_nodes
+        }
+        return bool(capable_nodes) and not any(
+            allocator.look(state, demand, peer, urgent_jobs[peer.peer]) for peer in capable_nodes
+        )
 
     def _urgency(self, job: Job) -> Urgency:
-        """Where the item of a job stood when it was placed."""
-        row = self._state.work[job.work]
-        place = self._next.balance.place(row)
-        # The training for which it plays may have its games meanwhile.
-        played = row.spec.work_type == "selfplay" and self._state.config(row.spec.config) is not None
-        return place._replace(waits=min(place.waits, Awaited.TRAINING)) if played else place
+        """Return the urgency that a job's work item had when it was placed."""
+        item = self._state.work[job.work]
+        urgency = self._next.balance.place(item)
+        # The training job that was waiting for this self-play job may have received enough games since then.
+        is_selfplay = item.spec.work_type == "selfplay" and self._state.config(item.spec.config) is not None
+        return urgency._replace(waits=min(urgency.waits, Awaited.TRAINING)) if is_selfplay else urgency
 
-    def _of_pending(self, row: Work) -> Why:
-        obstacle = self._halt() or self._of_itself(row)
+    def _of_pending(self, item: Work) -> Why:
+        obstacle = self._halt() or self._of_itself(item)
         if obstacle is not None:
-            return _why(row.status, obstacle.detail, [obstacle])
-        room = self._next.given.get(row.work)
-        if room is None:
-            return self._without_room(row)
-        node = room.peer.peer
-        if not room.jobs:
-            return Why(row.status, f"it starts on {node} in a moment")
-        where = f"{' and '.join(room.gpus)} of {node}" if room.gpus else node
-        others = f" and {len(room.jobs) - 1} more" if len(room.jobs) > 1 else ""
-        text = f"it gets {where} after {room.jobs[0].job}{others}; nothing else is placed there"
-        return _why(row.status, text, [Obstacle("room_kept", text)])
+            return _why(item.status, obstacle.detail, [obstacle])
+        allocation = self._next.given.get(item.work)
+        if allocation is None:
+            return self._without_room(item)
+        node = allocation.peer.peer
+        if not allocation.jobs:
+            return Why(item.status, f"the item is about to start on {node}")
+        location = f"{' and '.join(allocation.gpus)} of {node}" if allocation.gpus else node
+        others = f" and {len(allocation.jobs) - 1} more" if len(allocation.jobs) > 1 else ""
+        text = f"the item has reserved {location} and is waiting for {allocation.jobs[0].job}{others} to finish"
+        return _why(item.status, text, [Obstacle("room_kept", text)])
 
     def _halt(self) -> Obstacle | None:
-        """What keeps all items waiting."""
+        """Return the obstacle that blocks all scheduling, if there is one."""
         cluster = self._state.cluster
         if cluster.paused:
-            why = cluster.pause_reason or "by an operator"
-            return Obstacle("paused", f"the cluster is paused: {why}; `ringrift-node resume` goes on")
+            reason = cluster.pause_reason or "by an operator"
+            return Obstacle("paused", f"the cluster is paused: {reason}; run `ringrift-node resume` to continue")
         if not self._state.controller("placement").enabled:
             text = (
-                "placement is switched off; `ringrift-node settings change controller/placement enabled=true` goes on"
+                "scheduling is disabled; to enable it, run "
+                "`ringrift-node settings change controller/placement enabled=true`"
             )
             return Obstacle("placement_off", text)
         return None
 
-    def _of_itself(self, row: Work) -> Obstacle | None:
-        """What an item lacks besides a node."""
+    def _of_itself(self, item: Work) -> Obstacle | None:
+        """Return the obstacle that blocks an item regardless of the available nodes, if there is one."""
         state = self._state
-        obstacle = item_obstacle(row, state.now_ms, state.work.get, state.index.live)
-        if obstacle is None and not row.spec.template:
-            said = [work_defaults.left_to_workers(state, row.spec), *work_defaults.unknown_words(state, row.spec)]
-            return Obstacle("unclaimed", "; ".join(said))
-        return obstacle or input_obstacle(row, partial(availability.unserved, state)) or self._exclusive(row)
+        obstacle = item_obstacle(item, state.now_ms, state.work.get, state.index.live)
+        if obstacle is None and not item.spec.template:
+            messages = [work_defaults.left_to_workers(state, item.spec), *work_defaults.unknown_words(state, item.spec)]
+            return Obstacle("unclaimed", "; ".join(messages))
+        return obstacle or input_obstacle(item, partial(availability.unserved, state)) or self._exclusive(item)
 
-    def _exclusive(self, row: Work) -> Obstacle | None:
-        if row.work in self._next.given or self._next.could_run(row):
+    def _exclusive(self, item: Work) -> Obstacle | None:
+        if item.work in self._next.given or self._next.could_run(item):
             return None
-        spec = row.spec
-        return Obstacle("exclusive", f"another {spec.work_type} of {spec.config or 'no config'} starts first")
+        spec = item.spec
+        scope = f"for {spec.config}" if spec.config else "without a config"
+        return Obstacle("exclusive", f"another {spec.work_type} item {scope} starts first")
 
-    def _without_room(self, row: Work) -> Why:
-        """Why no node takes an item that lacks nothing else."""
-        state, needs = self._state, self._state.needs_of(row.spec)
-        lacked = lacked_of(state, row.spec.template, row.spec.config)
+    def _without_room(self, item: Work) -> Why:
+        """Explain why no node can accept an item that is otherwise ready to run."""
+        state, needs = self._state, self._state.needs_of(item.spec)
+        lacked = lacked_of(state, item.spec.template, item.spec.config)
         if not state.peers:
             text = "no node has joined the cluster"
-            return _why(row.status, text, [Obstacle("no_peers", text)])
-        now: list[Obstacle] = []
-        never: list[Obstacle] = []
+            return _why(item.status, text, [Obstacle("no_peers", text)])
+        temporary: list[Obstacle] = []
+        permanent: list[Obstacle] = []
         for peer in _spread(list(state.peers.values())):
-            lasting = placement_obstacle(at_best(peer), row.spec.work_type, needs, (), state.limits, lacked)
-            if lasting is None:
-                now.append(self._at(peer, row))
+            permanent_obstacle = placement_obstacle(at_best(peer), item.spec.work_type, needs, (), state.limits, lacked)
+            if permanent_obstacle is None:
+                temporary.append(self._at(peer, item))
             else:
-                never.append(lasting)
+                permanent.append(permanent_obstacle)
         absent = [Obstacle("host_absent", text) for text in _absent_hosts(state, needs)]
-        if absent or now:
-            return _why(row.status, "no node has room for it now", [*absent, *now])
-        text = "no node could run it, even an idle one; add one that can, or change its needs"
-        return _why(row.status, text, never)
+        if absent or temporary:
+            return _why(item.status, "no node has free capacity for the item", [*absent, *temporary])
+        text = "no node could run the item, even if idle; add a suitable node or change the item's needs"
+        return _why(item.status, text, permanent)
 
     def of_room(self, peer: Peer, work_type: str, needs: Needs, lacked: tuple[str, ...]) -> Obstacle:
-        """Why a node has no room for something, and what changes that."""
+        """Explain why a node has no capacity for the given resource needs, and suggest a remedy."""
         name, limits = peer.peer, self._state.limits
-        text = f"another job on the GPUs of {name} would not make them play more, as far as was measured"
+        text = f"measurements show that another job on the GPUs of {name} would not increase their throughput"
         obstacle = placement_obstacle(peer, work_type, needs, self._jobs(name), limits, lacked) or Obstacle(
             "sharing", text
         )
         if placement_obstacle(peer, work_type, needs, (), limits, lacked) is None:
-            return _with(obstacle, "a job there has to end first")
+            return _with(obstacle, "a job on that node must finish first")
         if obstacle.code == "gpu" and peer.gpu_drains:
-            return _with(obstacle, f"`ringrift-node gpus undrain {name} {peer.gpu_drains[0].gpu}` puts it back")
+            command = f"ringrift-node gpus undrain {name} {peer.gpu_drains[0].gpu}"
+            return _with(obstacle, f"run `{command}` to use the GPU again")
         if obstacle.code == "gpu" and any(gpu.foreign_bytes for gpu in peer.facts.gpus):
-            return _with(obstacle, "programs outside the cluster use its GPUs")
+            return _with(obstacle, "processes outside the cluster are using the node's GPUs")
         return _with(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
 
-    def _at(self, peer: Peer, row: Work) -> Obstacle:
-        """What keeps an item from a node that it is not given."""
-        state, spec, name = self._state, row.spec, peer.peer
+    def _at(self, peer: Peer, item: Work) -> Obstacle:
+        """Explain why the next scheduling pass does not assign an item to a node."""
+        state, spec, name = self._state, item.spec, peer.peer
         needs = state.needs_of(spec)
-        rooms = nodes_of(state).for_work
+        allocator = nodes_of(state).for_work
         demand = demand_of(state, spec.work_type, spec.config, needs, spec.template)
-        if rooms.look(state, demand, peer, self._jobs(name)) is None:
+        if allocator.look(state, demand, peer, self._jobs(name)) is None:
             return self.of_room(peer, spec.work_type, needs, demand.lacked)
-        given = self._given.get(name)
-        if given is None or rooms.look(state, demand, peer, rooms.jobs(name)) is not None:
+        assignment = self._given.get(name)
+        if assignment is None or allocator.look(state, demand, peer, allocator.jobs(name)) is not None:
             if verdict_goes_on(state):
-                return Obstacle("verdict", "the next match of a new model is queued in a moment and goes first")
-            others = len(self._next.given)
+                return Obstacle("verdict", "the next gating match of a new model is about to be queued and runs first")
+            other_count = len(self._next.given)
             return Obstacle(
-                "turn", f"{others} other {'item has its' if others == 1 else 'items have their'} turn first"
+                "turn", f"{other_count} other {'item is' if other_count == 1 else 'items are'} scheduled first"
             )
-        other, waits = given
-        if waits:
-            return Obstacle("room_kept", f"the room on {name} is kept for {other}")
-        return Obstacle("turn", f"{other} has its turn first and gets the room on {name}")
+        other_item, is_reserved = assignment
+        if is_reserved:
+            return Obstacle("room_kept", f"{name} is reserved for {other_item}")
+        return Obstacle("turn", f"{other_item} is scheduled first and takes the free capacity on {name}")
 
     @cached_property
     def _given(self) -> dict[str, tuple[str, bool]]:
-        """By node, the first item that gets room there next, and whether jobs have to end before."""
-        found: dict[str, tuple[str, bool]] = {}
-        for work, room in self._next.given.items():
-            found.setdefault(room.peer.peer, (work, bool(room.jobs)))
-        return found
+        """The first item that the next pass assigns to each node, and whether that item must wait for running jobs."""
+        assignments: dict[str, tuple[str, bool]] = {}
+        for work, allocation in self._next.given.items():
+            assignments.setdefault(allocation.peer.peer, (work, bool(allocation.jobs)))
+        return assignments
 
-    # --- nodes ------------------------------------------------------------------------------------------------------
+    # --- Nodes ------------------------------------------------------------------------------------------------------
 
     def of_node(self, peer: Peer) -> Why:
-        """Why a node gets no more work than it has."""
+        """Explain why a node is not given more work."""
         state, name = self._state, peer.peer
         obstacle = peer_obstacle(peer, "", Needs(cpu_slots=0), (), state.limits)
         if obstacle is not None:
             obstacle = _with(obstacle, REMEDIES.get(obstacle.code, "").format(node=name))
         elif not peer.facts.cpu_slots and not peer.facts.gpus:
             text = (
-                f"{name} offers no GPU and no CPU slots; it does when it is started with `--cpu-slots N`, or with"
-                " `cpu_slots = N` in its settings file"
+                f"{name} offers no GPUs and no CPU slots; to add CPU slots, start it with `--cpu-slots N` or set"
+                " `cpu_slots = N` in its configuration file"
             )
             obstacle = Obstacle("no_offer", text)
         obstacle = obstacle or self._halt()
         if obstacle is not None:
             return _why(peer.status, obstacle.detail, [obstacle])
-        given = self._next.given.items()
-        starts = next((work for work, room in given if room.peer.peer == name and not room.jobs), "")
-        if starts:
-            return Why(peer.status, f"{starts} starts on {name} in a moment")
+        assignments = self._next.given.items()
+        starting_item = next(
+            (work for work, allocation in assignments if allocation.peer.peer == name and not allocation.jobs), ""
+        )
+        if starting_item:
+            return Why(peer.status, f"{starting_item} is about to start on {name}")
         count = len(self._jobs(name))
-        does = f"{name} runs {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
+        activity = f"{name} is running {count} job{'s' * (count > 1)}" if count else f"{name} is idle"
         if name in self._given:
-            text = (
-                f"{does}, and its room is kept for {self._given[name][0]}, which starts when the jobs there have ended"
-            )
+            text = f"{activity} and is reserved for {self._given[name][0]}, which starts when the running jobs finish"
             return _why(peer.status, text, [Obstacle("room_kept", text)])
         waiting = list(self._waiting())
         if not waiting:
-            text = f"{does}, and nothing waits"
+            text = f"{activity}, and no items are pending"
             configs = [(key, config) for key, config in _spread([*state.configs().items()]) if config.enabled]
-            why = [Obstacle("no_work", f"{key}: {idle_stage(state, key, one, 'selfplay')}") for key, one in configs]
-            text += "" if why else "; `ringrift-node pipeline` says what each config does next"
-            return _why(peer.status, text, why or [Obstacle("no_work", text)])
-        found = []
-        for row in waiting:
-            obstacle = self._of_itself(row) or self._at(peer, row)
-            found.append(Obstacle(obstacle.code, f"{row.work}: {obstacle.detail}"))
-        return _why(peer.status, f"{does}, and nothing that waits can start there now", found)
+            idle_reasons = [
+                Obstacle("no_work", f"{key}: {idle_stage(state, key, one, 'selfplay')}") for key, one in configs
+            ]
+            text += "" if idle_reasons else "; run `ringrift-node pipeline` to see the next step of each config"
+            return _why(peer.status, text, idle_reasons or [Obstacle("no_work", text)])
+        obstacles = []
+        for item in waiting:
+            obstacle = self._of_itself(item) or self._at(peer, item)
+            obstacles.append(Obstacle(obstacle.code, f"{item.work}: {obstacle.detail}"))
+        return _why(peer.status, f"{activity}, and no pending item can start on it now", obstacles)
 
     def _waiting(self) -> Iterator[Work]:
-        """Of each type and config that waits the first item that lacks only a node, else its first one."""
+        """Yield one item from each queue: the first that is waiting only for a node, or otherwise the queue's head."""
         work = self._state.work
-        for _, _, group in _spread([one for one in self._state.index.groups() if len(one[2].queue)]):
-            rows = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
-            yield next((row for row in rows if self._of_itself(row) is None), rows[0])
+        for _, _, group in _spread([entry for entry in self._state.index.groups() if len(entry[2].queue)]):
+            items = [work[name] for _, _, name in islice(group.queue, MAX_ITEMS)]
+            yield next((item for item in items if self._of_itself(item) is None), items[0])
 
     def _jobs(self, node: str) -> list[Job]:
         return [self._state.jobs[job] for job in self._state.index.live_jobs_of(node)]
@@ -281,39 +301,41 @@ def _with(obstacle: Obstacle, remedy: str) -> Obstacle:
     return Obstacle(obstacle.code, f"{obstacle.detail}; {remedy}") if remedy else obstacle
 
 
-def _why(status: str, text: str, found: Sequence[Obstacle]) -> Why:
-    """A sentence with the most frequent reasons. What is about to change comes before what may last."""
-    first = {one.code: one.detail for one in reversed(found)}
-    reasons = [Reason(code, count, first[code]) for code, count in Counter(one.code for one in found).items()]
-    order = sorted(reasons, key=lambda one: (one.code not in ("turn", "room_kept", "host_absent"), -one.count))
-    named = "; ".join(map(_counted, order[:MAX_NAMED]))
-    return Why(status, text if named == text else f"{text}: {named}", tuple(order))
+def _why(status: str, text: str, obstacles: Sequence[Obstacle]) -> Why:
+    """Build an explanation that lists the most frequent obstacles, with temporary obstacles first."""
+    first_details = {entry.code: entry.detail for entry in reversed(obstacles)}
+    reasons = [
+        Reason(code, count, first_details[code]) for code, count in Counter(entry.code for entry in obstacles).items()
+    ]
+    order = sorted(reasons, key=lambda entry: (entry.code not in ("turn", "room_kept", "host_absent"), -entry.count))
+    summary = "; ".join(map(_counted, order[:MAX_NAMED]))
+    return Why(status, text if summary == text else f"{text}: {summary}", tuple(order))
 
 
 def _counted(reason: Reason) -> str:
-    """The sentence of a reason, with how many others give it too."""
-    said, semicolon, remedy = reason.detail.partition("; ")
-    others = f" ({reason.count - 1} more like it)" if reason.count > 1 else ""
-    return f"{said}{others}{semicolon}{remedy}"
+    """Format a reason, including the number of similar obstacles."""
+    problem, semicolon, remedy = reason.detail.partition("; ")
+    others = f" (and {reason.count - 1} similar)" if reason.count > 1 else ""
+    return f"{problem}{others}{semicolon}{remedy}"
 
 
-def _spread(things: Sequence[T]) -> Iterable[T]:
-    """All of them, or some that are spread evenly."""
-    return islice(things, 0, None, -(-len(things) // MAX_ASKED) or 1)
+def _spread(values: Sequence[T]) -> Iterable[T]:
+    """Return all the values, or an evenly spaced sample if there are more than `MAX_ASKED`."""
+    return islice(values, 0, None, -(-len(values) // MAX_ASKED) or 1)
 
 
 def at_best(peer: Peer) -> Peer:
-    """A node as it is when it is well, and nothing else runs on its machine."""
+    """Return a copy of a node as if it were healthy and no other process used its GPUs or disk."""
     gpus = tuple(replace(gpu, fault="", foreign_bytes=0) for gpu in peer.facts.gpus)
     facts = replace(peer.facts, not_ready="", gpus=gpus, disk_free_bytes=peer.facts.disk_bytes)
-    well = replace(peer, left="", status=PeerStatus.ALIVE, draining=False, held_until_ms=0, gpu_drains=())
-    return replace(well, facts=facts)
+    healthy = replace(peer, left="", status=PeerStatus.ALIVE, draining=False, held_until_ms=0, gpu_drains=())
+    return replace(healthy, facts=facts)
 
 
 def _absent_hosts(state: State, needs: Needs) -> list[str]:
-    """SSH hosts that could run an item, but that their gateway has never reached."""
+    """Describe each SSH host that could run an item but that its gateway has never reached."""
     return [
-        f"host {name} has never been reached by its gateway {setting.gateway}, whose log says why"
+        f"gateway {setting.gateway} has never reached SSH host {name} (see the gateway's node log)"
         for name, setting in state.hosts().items()
         if setting.enabled
         and name not in state.peers

@@ -1,4 +1,4 @@
 """Manages the machines of a cluster over SSH: inventory, installation and rolling updates.
 
-Decisions are pure functions. `on_machine` is the program that `ssh` sends to a machine and runs there.
+Decisions are made by pure functions. The `ssh` module sends the `on_machine` program to a machine and runs it there.
 """

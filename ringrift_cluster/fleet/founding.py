@@ -1,4 +1,4 @@
-"""The voters with which a new cluster begins."""
+"""Builds and validates the initial voter list of a new cluster."""
 
 from __future__ import annotations
 
@@ -9,23 +9,25 @@ from ringrift_cluster.config.members import DEFAULT_PORT, SettingsError, is_loop
 
 
 def founding_voters(hosts: Mapping[str, str], listed: tuple[str, ...], settings: Mapping[str, Any]) -> tuple[str, ...]:
-    """The list of voters as `--cluster` takes it, sorted.
+    """Return the sorted voter list in the format of `--cluster`. Raises SettingsError.
 
-    `hosts` has the host of each, `listed` where the others reach them when that is somewhere else, and `settings` are
-    those that all of them get. Raises SettingsError.
+    `hosts` maps each voter to its host. `listed` gives the addresses that the voters use to reach each other, if those
+    differ from `hosts`. `settings` are the node settings that all voters share.
     """
     port = settings.get("port", DEFAULT_PORT)
     raft_port = settings.get("raft_port", port + 1)
     entries = listed or tuple(f"{name}={join_address(host, port)}/{raft_port}" for name, host in hosts.items())
     members = parse_cluster(entries)
-    if odd := sorted(hosts.keys() ^ {member.id for member in members}):
-        raise SettingsError(f"{odd[0]} is not both a machine here and a voter in --cluster; name each in both.")
+    if mismatched := sorted(hosts.keys() ^ {member.id for member in members}):
+        raise SettingsError(f"{mismatched[0]} must be listed both as a machine argument and as a voter in --cluster.")
     local = [member.id for member in members if is_loopback(member.host)]
     if 0 < len(local) < len(members):
-        raise SettingsError(f"{local[0]} is at a loopback address, where the others do not reach it; name another.")
+        raise SettingsError(
+            f"{local[0]} has a loopback address, which the other voters cannot reach; specify another address."
+        )
     if len(members) % 2 == 0:
         raise SettingsError(
-            f"{len(members)} voters survive no more failures than {len(members) - 1}; name 1, 3 or 5 machines, and add"
-            " others later with `ringrift-node fleet install`."
+            f"a cluster of {len(members)} voters tolerates no more failures than one of {len(members) - 1}; specify 1,"
+            " 3 or 5 machines, and add more later with `ringrift-node fleet install`."
         )
     return tuple(f"{member.id}={member.address}/{member.raft_port}" for member in members)

@@ -1,8 +1,7 @@
-"""Reads `distributed_hosts.yaml`, the operators' own file of hosts: which machines it describes, and what it says that
-has no meaning here.
+"""Parses an operator's hosts file (`distributed_hosts.yaml`) into machines, and reports the fields that it ignores.
 
-Every value is read as text and converted by the field it stands in, so that YAML does not take `no` for false in a note
-or `22:30` for a number.
+Every value is read as text and then converted according to its field. Otherwise YAML would read the note `no` as false,
+or `22:30` as a number.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from ringrift_cluster.config.members import NODE_ID
 from ringrift_cluster.fleet import inventory
 from statemachine.settings import Machine
 
-#: field of a host to the field of a machine
+#: Maps each text field of the hosts file to the corresponding `Machine` field.
 TEXTS = {
     "ssh_user": "user",
     "ssh_key": "key_file",
@@ -34,7 +33,7 @@ TEXTS = {
     "region": "region",
 }
 NUMBERS = {"memory_gb": "memory_gb", "cpus": "cpus", "gpu_vram_gb": "gpu_memory_gb"}
-#: the field that has a machine's name at its provider tells who that is
+#: Maps each field that holds a cloud instance ID to the name of its provider.
 PROVIDERS = {
     "vast_instance_id": "vast",
     "runpod_id": "runpod",
@@ -44,18 +43,18 @@ PROVIDERS = {
     "lambda_id": "lambda",
     "aws_instance_id": "aws",
 }
-#: what an hour of a machine costs, in the currency of which the log has cents
+#: The field with a machine's hourly price. The cluster stores the price in cents of the same currency.
 PRICE = "price_per_hour"
 _ADDRESSES = ("ssh_host", "ssh_port", "tailscale_ip", "p2p_enabled")
-_NAT = "a node dials out to the voters and is reached through that connection"
-_TYPES = "placement goes by what an item needs and by labels; `ringrift-node drain` takes a node out"
-_FILES = "where files are kept is said by the setting `artifacts` and by --store-bytes of a node"
-#: fields and blocks without a meaning here, and why
+_NAT = "a node behind NAT connects to the voters and is reached through that connection"
+_TYPES = "scheduling uses each item's resource needs and labels; to exclude a node, run `ringrift-node drain`"
+_FILES = "file storage is controlled by the `artifacts` setting and by each node's --store-bytes option"
+#: Host fields and top-level sections that the import ignores, with the reason for each.
 IGNORED = {
-    "ringrift_path": "a template names the checkout that its program needs",
-    "venv_activate": "a node has an environment of its own, and templates name their Python",
-    "is_container": "a node finds out by itself what it may use",
-    "is_ephemeral": "a node is told of its end by --notice-file, --notice-command or --notice-url",
+    "ringrift_path": "each job template specifies the project directory that it uses",
+    "venv_activate": "each node has its own virtual environment, and job templates specify their Python interpreter",
+    "is_container": "a node detects its resource limits automatically",
+    "is_ephemeral": "configure preemption notices with --notice-file, --notice-command or --notice-url",
     "needs_userspace_tailscale": _NAT,
     "socks5_port": _NAT,
     "force_relay_mode": _NAT,
@@ -64,19 +63,19 @@ IGNORED = {
     "training_enabled": _TYPES,
     "gauntlet_enabled": _TYPES,
     "export_enabled": _TYPES,
-    "disable_gpu_tree": "it is a parameter of the program, in its template",
+    "disable_gpu_tree": "set this as a parameter in the job template",
     "storage_paths": _FILES,
     "use_external_storage": _FILES,
     "skip_sync_receive": _FILES,
-    "p2p_voters": "the log says who votes; see `ringrift-node voters list`",
-    "protocols": "nodes speak HTTP and nothing else",
+    "p2p_voters": "the voters are stored in the cluster state; see `ringrift-node voters list`",
+    "protocols": "nodes use only HTTP",
     "sync_routing": _FILES,
     "auto_sync": _FILES,
-    "elo_sync": "ratings are computed from the results in the log",
+    "elo_sync": "ratings are computed from the match results in the cluster state",
     "disk_management": _FILES,
     "consolidation": _FILES,
 }
-#: words that say what a machine is for, and why no node is expected on it; others get a remark
+#: Recognized roles, and recognized statuses of machines that run no node. Other values produce a warning.
 ROLES = frozenset(
     {
         "all",
@@ -116,41 +115,41 @@ AWAY = frozenset(
     }
 )
 _MEANS = {
-    "role": "updates leave out `coordinator` alone",
-    "status": "no node is expected there; `ready` says that one is",
+    "role": "roles matter only to updates, which skip the role `coordinator`",
+    "status": "no node is expected on such a machine; use the status `ready` if it should run one",
 }
-#: typographic quotes are none to YAML
+#: Typographic quotation marks, which YAML does not treat as quotes.
 _QUOTES = "".join(chr(one) for one, key in text_files.KEYS.items() if key in ('"', "'"))
 _YES = frozenset({"true", "yes", "on", "1", "y"})
 _NO = frozenset({"false", "no", "off", "0", "n"})
-#: what people write for nothing
+#: Values that are treated as empty.
 _EMPTY = frozenset({"", "~", "null", "none", "n/a", "-"})
 MAX_BYTES = 4 * 1024 * 1024
-#: an IPv6 address in brackets, which YAML takes for a list
+#: Matches an IPv6 address in brackets, which YAML would parse as a list.
 _BRACKETS = re.compile(r"(?<=: )[ ]*(\[[0-9A-Fa-f:.]+\](?::\d+)?)(?=[ ]*(?:#.*)?$)", re.MULTILINE)
 
 
-class BadHosts(ValueError):  # noqa: N818 - an answer
-    """Why a file of hosts cannot be imported: each line says where, and what to change."""
+class BadHosts(ValueError):  # noqa: N818 - named after the outcome
+    """A hosts file cannot be imported. Each line of the message describes one problem and its location."""
 
 
 @dataclass(frozen=True)
 class Hosts:
-    """What a file says."""
+    """The parsed content of a hosts file."""
 
     machines: dict[str, Machine]
-    #: fields that were understood, and on how many hosts they stand
+    #: Number of hosts that use each recognized field.
     understood: dict[str, int]
-    #: the same for fields and blocks that were ignored, with the reason
+    #: Number of uses of each ignored field or section, and the reason why it is ignored.
     ignored: dict[str, tuple[int, str]]
-    #: what was understood in another way than it is written, or not at all, in sentences
+    #: Warnings about values that were adjusted or not recognized.
     remarks: list[str] = field(default_factory=list)
-    #: hosts with a value that only another program can read, and a sentence about each
+    #: Error message for each host with a value that only another tool can read, such as an encrypted value.
     unreadable: dict[str, str] = field(default_factory=dict)
 
 
 class _Mapping(dict[str, Any]):
-    """A mapping that knows the line it begins on and those of its names, counted from 1."""
+    """A YAML mapping that records the line numbers (starting at 1) of its first line and of each key."""
 
     def __init__(self, line: int) -> None:
         super().__init__()
@@ -160,23 +159,23 @@ class _Mapping(dict[str, Any]):
 
 @dataclass(frozen=True)
 class _Tagged:
-    """A value that only the program of its tag can read, such as `!vault`."""
+    """A YAML value with a custom tag, such as `!vault`, that only another tool can read."""
 
     tag: str
 
 
-class _Unreadable(ValueError):  # noqa: N818 - an answer
-    """A host has such a value."""
+class _Unreadable(ValueError):  # noqa: N818 - named after the outcome
+    """A host has a value with a custom YAML tag."""
 
 
 class _Loader(yaml.SafeLoader):  # type: ignore[misc]
-    """Takes every scalar for text, and no name twice in one mapping."""
+    """A YAML loader that reads every scalar as text and rejects conflicting duplicate keys."""
 
-    # Without the resolver for `<<`, a host could not take over the fields of another one.
+    # Keep the resolver for the merge key `<<`, so that a host can inherit the fields of another host.
     yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compile(r"<<"))]}
 
     def construct_scalar(self, node: Any) -> Any:
-        # A tag such as !!int asks for a number; whoever reads the field decides about that.
+        # Ignore type tags such as !!int, because each field's parser converts the text.
         return node.value
 
     def construct_mapping(self, node: Any, deep: bool = False) -> _Mapping:
@@ -184,15 +183,15 @@ class _Loader(yaml.SafeLoader):  # type: ignore[misc]
         for key, value in node.value:
             line = key.start_mark.line + 1
             name = str(key.value)
-            known = seen.setdefault(name, (value, line))
-            if known[0] is not value and key.tag != "tag:yaml.org,2002:merge" and not _same(known[0], value):
-                raise BadHosts(f"{name!r} stands on line {known[1]} and on line {line}; rename one or take it out")
-        made = _Mapping(node.start_mark.line + 1)
+            first = seen.setdefault(name, (value, line))
+            if first[0] is not value and key.tag != "tag:yaml.org,2002:merge" and not _same(first[0], value):
+                raise BadHosts(f"duplicate key {name!r} on lines {first[1]} and {line}; rename or remove one of them")
+        mapping = _Mapping(node.start_mark.line + 1)
         self.flatten_mapping(node)
         for key, value in node.value:
             name = str(self.construct_object(key, deep=True)).strip()
-            made[name], made.lines[name] = self.construct_object(value, deep=True), key.start_mark.line + 1
-        return made
+            mapping[name], mapping.lines[name] = self.construct_object(value, deep=True), key.start_mark.line + 1
+        return mapping
 
 
 def _construct_text(loader: _Loader, node: Any) -> Any:
@@ -205,77 +204,75 @@ _Loader.add_constructor("tag:yaml.org,2002:map", lambda loader, node: loader.con
 _Loader.add_constructor(None, lambda loader, node: _Tagged(node.tag))
 
 
-def _same(one: Any, other: Any) -> bool:
-    return isinstance(one, yaml.ScalarNode) and isinstance(other, yaml.ScalarNode) and one.value == other.value
+def _same(first: Any, second: Any) -> bool:
+    return isinstance(first, yaml.ScalarNode) and isinstance(second, yaml.ScalarNode) and first.value == second.value
 
 
 def read(data: bytes, source: str) -> Hosts:
-    """The machines of a file; `source` is its name. Raises BadHosts and textfiles.BadText."""
+    """Parse a hosts file whose name is `source`. Raises BadHosts or text_files.BadText."""
     if len(data) > MAX_BYTES:
-        raise BadHosts(f"it has {len(data)} bytes; a file of hosts has {MAX_BYTES} at most")
+        raise BadHosts(f"the file has {len(data)} bytes, but the limit for a hosts file is {MAX_BYTES}")
     text = _untabbed(text_files.decode(data))
     if text.startswith("$ANSIBLE_VAULT"):
-        raise BadHosts("it is encrypted; import what `ansible-vault view` shows of it")
-    top = _parse(_BRACKETS.sub(r"'\1'", text))
-    top = _plain_names(top) if isinstance(top, _Mapping) else {}
-    hosts = top.get("hosts")
+        raise BadHosts("the file is encrypted; import the output of `ansible-vault view` instead")
+    document = _parse(_BRACKETS.sub(r"'\1'", text))
+    document = _plain_names(document) if isinstance(document, _Mapping) else {}
+    hosts = document.get("hosts")
     if not isinstance(hosts, _Mapping) or not hosts:
-        raise BadHosts("it has no hosts; a name for each stands below a line `hosts:`, and its fields below that")
+        raise BadHosts("no hosts found; list each host name under a top-level `hosts:` key, with its fields below it")
     reader = _HostReader(source)
     for name, fields in hosts.items():
         reader.take(name, fields, hosts.lines[name])
     if reader.problems:
         raise BadHosts("\n".join(reader.problems))
-    blocks = Counter(str(name) for name in top if name != "hosts")
-    ignored = {
-        name: (n, IGNORED.get(name, "nothing here is called so")) for name, n in (reader.ignored + blocks).items()
-    }
+    sections = Counter(str(name) for name in document if name != "hosts")
+    ignored = {name: (count, IGNORED.get(name, "unknown field")) for name, count in (reader.ignored + sections).items()}
     remarks = [*reader.remarks, *reader.unknown_words()]
     return Hosts(reader.machines, dict(reader.understood), ignored, remarks, reader.unreadable)
 
 
 def _parse(text: str) -> Any:
     try:
-        return yaml.load(text, _Loader)  # noqa: S506 - made of the safe one
+        return yaml.load(text, _Loader)  # noqa: S506 - _Loader derives from SafeLoader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         if mark and text.split("\n")[mark.line].startswith("```"):
             raise BadHosts(
-                f"line {mark.line + 1} is a fence of Markdown and no part of the file; take it out"
+                f"line {mark.line + 1} is a Markdown code fence, which is not valid YAML; remove it"
             ) from None
         where = f"line {mark.line + 1}, column {mark.column + 1}: " if mark else ""
         raise BadHosts(f"{where}{error.problem or error.context}") from None
     except (yaml.YAMLError, RecursionError) as error:
-        raise BadHosts(f"it is no YAML: {error}") from None
+        raise BadHosts(f"invalid YAML: {error}") from None
 
 
 def _untabbed(text: str) -> str:
-    """Tabs and odd blanks, which YAML does not take, as plain blanks. Raises BadHosts where that would be a guess."""
+    """Replace tabs and no-break spaces with spaces. Raises BadHosts if the indentation mixes tabs and spaces."""
     lines = text.replace("\N{NO-BREAK SPACE}", " ").split("\n")
     indents = [line[: len(line) - len(line.lstrip(" \t"))] for line in lines if line.strip() and line.strip()[0] != "#"]
     if any("\t" in indent for indent in indents) and any(" " in indent for indent in indents):
         number = next(n for n, line in enumerate(lines, 1) if "\t" in line[: len(line) - len(line.lstrip(" \t"))])
-        raise BadHosts(f"line {number} is indented with a tab and others with blanks; use blanks everywhere")
-    found = []
+        raise BadHosts(f"line {number} is indented with a tab, but other lines use spaces; indent with spaces only")
+    converted = []
     for line in lines:
         rest = line.lstrip("\t")
-        found.append("  " * (len(line) - len(rest)) + rest.replace("\t", " "))
-    return "\n".join(found)
+        converted.append("  " * (len(line) - len(rest)) + rest.replace("\t", " "))
+    return "\n".join(converted)
 
 
-def _plain_names(given: _Mapping) -> _Mapping:
-    """A mapping with its names as they are known here: `SSH-Host` is ssh_host. Raises BadHosts."""
-    made = _Mapping(given.line)
-    for key, value in given.items():
-        name, line = inventory.plain_word(key), given.lines[key]
-        if name in made and made[name] != value:
-            raise BadHosts(f"{name!r} stands on line {made.lines[name]} and on line {line}; take one out")
-        made[name], made.lines[name] = value, line
-    return made
+def _plain_names(mapping: _Mapping) -> _Mapping:
+    """Return a mapping with normalized keys, so that `SSH-Host` becomes `ssh_host`. Raises BadHosts."""
+    normalized = _Mapping(mapping.line)
+    for key, value in mapping.items():
+        name, line = inventory.plain_word(key), mapping.lines[key]
+        if name in normalized and normalized[name] != value:
+            raise BadHosts(f"duplicate key {name!r} on lines {normalized.lines[name]} and {line}; remove one of them")
+        normalized[name], normalized.lines[name] = value, line
+    return normalized
 
 
 class _HostReader:
-    """Reads one host after the other and keeps count."""
+    """Converts host entries to machines, and collects field counts, warnings and errors."""
 
     def __init__(self, source: str) -> None:
         self.source = source
@@ -285,46 +282,48 @@ class _HostReader:
         self.remarks: list[str] = []
         self.problems: list[str] = []
         self.unreadable: dict[str, str] = {}
-        #: the lines on which a field has a word that is not known
+        #: Line numbers of each unrecognized (field, value) pair.
         self._unknown: dict[tuple[str, str], list[int]] = {}
         self._line = 0
 
     def take(self, name: str, fields: Any, line: int) -> None:
-        given = name.strip()
-        called = re.sub(r"\s+", "-", given)
+        raw_name = name.strip()
+        node_id = re.sub(r"\s+", "-", raw_name)
         if isinstance(fields, str) and fields.strip().lower() in _EMPTY:
             fields = _Mapping(line)
         if not isinstance(fields, _Mapping | _Tagged):
-            self.problems.append(f"line {line}: host {given!r} has no fields; write `ssh_host: ...` below it")
-        elif not NODE_ID.match(called):
-            self.problems.append(f"line {line}: {given!r} can be no node's name; it takes letters, digits and ._:@/+-")
-        elif called in self.machines or called in self.unreadable:
-            self.problems.append(f"line {line}: {given!r} is called like another host; rename one")
+            self.problems.append(f"line {line}: host {raw_name!r} has no fields; add `ssh_host: ...` below it")
+        elif not NODE_ID.match(node_id):
+            self.problems.append(f"line {line}: invalid node name {raw_name!r}; use only letters, digits and ._:@/+-")
+        elif node_id in self.machines or node_id in self.unreadable:
+            self.problems.append(
+                f"line {line}: {raw_name!r} has the same node name as another host; rename one of them"
+            )
         else:
-            if called != given:
-                self.remarks.append(f"{given!r} is called {called}")
+            if node_id != raw_name:
+                self.remarks.append(f"{raw_name!r} is renamed to {node_id}")
             self._line = line
             try:
-                self.machines[called] = self._machine(called, fields)
+                self.machines[node_id] = self._machine(node_id, fields)
             except _Unreadable as error:
-                self.unreadable[called] = f"line {self._line}: host {called} is not imported: {error}"
+                self.unreadable[node_id] = f"line {self._line}: host {node_id} was not imported: {error}"
             except ValueError as error:
-                self.problems.append(f"line {self._line}: host {called}: {error}")
+                self.problems.append(f"line {self._line}: host {node_id}: {error}")
 
     def unknown_words(self) -> list[str]:
-        """A sentence for each word that a field with fixed words does not know."""
+        """Return a warning for each unrecognized role or status."""
         return [
-            f"line {lines[0]}{f' and {len(lines) - 1} others' if lines[1:] else ''}: {key} {word!r} is not known; "
+            f"line {lines[0]}{f' and {len(lines) - 1} more' if lines[1:] else ''}: unknown {key} {word!r}; "
             f"{_MEANS[key]}"
             for (key, word), lines in self._unknown.items()
         ]
 
     def _machine(self, name: str, fields: _Mapping | _Tagged) -> Machine:
-        """Raises ValueError about what stands on `_line`."""
+        """Convert a host's fields to a machine. Raises ValueError, with `_line` set to the offending line."""
         if isinstance(fields, _Tagged):
-            raise _Unreadable(_unreadable("it", fields))
+            raise _Unreadable(_unreadable("the entry", fields))
         fields = _plain_names(fields)
-        made: dict[str, Any] = {"source": self.source}
+        attributes: dict[str, Any] = {"source": self.source}
         for key, value in fields.items():
             self._line = fields.lines[key]
             if not (key in TEXTS or key in NUMBERS or key in PROVIDERS or key in (*_ADDRESSES, PRICE)):
@@ -333,58 +332,62 @@ class _HostReader:
             if isinstance(value, _Tagged):
                 raise _Unreadable(_unreadable(key, value))
             if not isinstance(value, str):
-                raise ValueError(f"{key} is a list or has fields of its own; it takes one value in quotes")
+                raise ValueError(f"{key} must be a single value, not a list or a mapping; put the value in quotes")
             text = _text(value)
             if not text:
                 continue
             self.understood[key] += 1
             if key in TEXTS:
-                made[TEXTS[key]] = text
+                attributes[TEXTS[key]] = text
                 self._check_word(key, text)
             elif key in NUMBERS:
-                made[NUMBERS[key]] = _number(key, text)
+                attributes[NUMBERS[key]] = _number(key, text)
             elif key in PROVIDERS:
-                made |= {"provider": PROVIDERS[key], "provider_id": text}
+                attributes |= {"provider": PROVIDERS[key], "provider_id": text}
             elif key == PRICE:
-                made["cents"] = _cents(text)
+                attributes["cents"] = _cents(text)
             elif key == "p2p_enabled":
-                made["takes_part"] = _flag(key, text)
+                attributes["takes_part"] = _flag(key, text)
             elif key == "tailscale_ip":
-                made["other_address"] = text
+                attributes["other_address"] = text
         self._line = fields.lines.get("ssh_host", fields.line)
-        made |= self._login(name, fields, made)
-        return Machine(**made)
+        attributes |= self._login(name, fields, attributes)
+        return Machine(**attributes)
 
     def _check_word(self, key: str, text: str) -> None:
-        known = {"role": ROLES, "status": inventory.READY | AWAY}.get(key)
-        if known is not None and inventory.plain_word(text) not in known:
+        valid_words = {"role": ROLES, "status": inventory.READY | AWAY}.get(key)
+        if valid_words is not None and inventory.plain_word(text) not in valid_words:
             self._unknown.setdefault((key, text), []).append(self._line)
 
-    def _login(self, name: str, fields: Mapping[str, Any], made: dict[str, Any]) -> dict[str, Any]:
-        """How to log in, which people also write as user@address:port, or as the `ssh` command that they were shown."""
-        given = _text(fields.get("ssh_host", ""))
+    def _login(self, name: str, fields: Mapping[str, Any], attributes: dict[str, Any]) -> dict[str, Any]:
+        """Return the SSH login fields. `ssh_host` may also be user@address:port or a complete `ssh` command."""
+        ssh_host = _text(fields.get("ssh_host", ""))
         port = _text(fields.get("ssh_port", ""))
-        number = _number("ssh_port", port) if port else PORT
-        other = made.pop("other_address", "")
-        if not given and not other:
-            self.remarks.append(f"{name} has no ssh_host, so nothing can be installed there")
+        port_number = _number("ssh_port", port) if port else PORT
+        other_address = attributes.pop("other_address", "")
+        if not ssh_host and not other_address:
+            self.remarks.append(f"{name} has no ssh_host, so no node can be installed on it")
             return {}
-        if not given:
-            self.remarks.append(f"{name} has no ssh_host; its tailscale_ip is used")
-            given, other = other, ""
-        login = read_login(given, number)
-        if other:
-            made["other_address"], number = split_address(other, login.port)
-            if number != login.port:
-                raise ValueError(f"tailscale_ip has the port {number} and ssh_host {login.port}; they share one")
+        if not ssh_host:
+            self.remarks.append(f"{name} has no ssh_host; using its tailscale_ip instead")
+            ssh_host, other_address = other_address, ""
+        login = read_login(ssh_host, port_number)
+        if other_address:
+            attributes["other_address"], port_number = split_address(other_address, login.port)
+            if port_number != login.port:
+                raise ValueError(
+                    f"tailscale_ip (port {port_number}) and ssh_host (port {login.port}) must use one port"
+                )
         for key, value in (("ssh_user", login.user), ("ssh_key", login.key_file)):
-            if value and made.setdefault(TEXTS[key], value) != value:
-                raise ValueError(f"ssh_host names {value} and {key} is {made[TEXTS[key]]}; give one")
+            if value and attributes.setdefault(TEXTS[key], value) != value:
+                raise ValueError(
+                    f"ssh_host specifies {value}, but {key} is {attributes[TEXTS[key]]}; remove one of them"
+                )
         return {"address": login.address, "port": login.port, **({"jump": login.jump} if login.jump else {})}
 
 
-def _unreadable(what: str, value: _Tagged) -> str:
-    return f"{what} is {value.tag}, which only another program can read; write the value itself, or take it out"
+def _unreadable(subject: str, value: _Tagged) -> str:
+    return f"{subject} has the tag {value.tag}, which only another tool can read; write the plain value or remove it"
 
 
 def _text(value: str) -> str:
@@ -393,11 +396,11 @@ def _text(value: str) -> str:
 
 
 def _number(name: str, text: str) -> int:
-    part = r"\d+" if name.endswith("_gb") else "0+"  # of 15.6 GB the whole ones are shown
-    found = re.fullmatch(rf"(\d+)(?:\.{part})?\s*(?:gi?b)?", text, re.IGNORECASE)
-    if found is None:
-        raise ValueError(f"{name} is {text!r}; it takes a whole number")
-    return int(found[1])
+    fraction = r"\d+" if name.endswith("_gb") else "0+"  # Sizes may be fractional; 15.6 GB is truncated to 15.
+    match = re.fullmatch(rf"(\d+)(?:\.{fraction})?\s*(?:gi?b)?", text, re.IGNORECASE)
+    if match is None:
+        raise ValueError(f"invalid {name} {text!r}; expected a whole number")
+    return int(match[1])
 
 
 def _cents(text: str) -> int:
@@ -406,11 +409,11 @@ def _cents(text: str) -> int:
     except ValueError as error:
         raise ValueError(f"{PRICE} {text!r} {error}") from None
     if price < 0:
-        raise ValueError(f"{PRICE} is {text!r}; a machine costs nothing or more")
+        raise ValueError(f"invalid {PRICE} {text!r}; the price must not be negative")
     return math.ceil(round(price * 100, 6))
 
 
 def _flag(name: str, text: str) -> bool:
     if text.lower() not in _YES | _NO:
-        raise ValueError(f"{name} is {text!r}; it takes true or false")
+        raise ValueError(f"invalid {name} {text!r}; expected true or false")
     return text.lower() in _YES

@@ -1,4 +1,4 @@
-"""Puts a node on a machine: its release, its settings, and a service that keeps it running."""
+"""Installs a node on a machine: the release, the node configuration, and a service that keeps the node running."""
 
 from __future__ import annotations
 
@@ -14,15 +14,16 @@ from ringrift_cluster.fleet.ssh import TOLD_S, Access, MachineFailed, NoPython, 
 from ringrift_cluster.fleet.wheel import Wheel
 from statemachine.settings import Machine
 
-#: how long a node may take to catch up with the log
+#: Time that a node is given to catch up with the Raft log and become ready.
 READY_S = 120.0
 LOOK_S = 0.25
-#: a node that was started more often, or had no process at so many looks in a row, does not work
+#: A node has failed if it starts more than `STARTS` times, or has no process in more than `SILENT_LOOKS` consecutive
+#: polls.
 STARTS, SILENT_LOOKS = 3, 10
 
 
 class Asks(Protocol):
-    """A connection to a machine, see `ssh.Shell`."""
+    """A connection that sends requests to a machine. See `ssh.Shell`."""
 
     async def ask(self, op: str, files: Mapping[str, bytes] = ..., **fields: Any) -> Any: ...
 
@@ -31,33 +32,33 @@ class Asks(Protocol):
 
 @dataclass(frozen=True)
 class Order:
-    """What is installed: a release, optional parts of it such as `workloads`, and settings of the node."""
+    """The parameters of an installation: the release, its extras such as `workloads`, and the node's settings."""
 
     wheel: Wheel
-    #: the voters, as `--cluster` takes them
+    #: The voters, in the format of `--cluster`.
     cluster: tuple[str, ...]
     extras: str = ""
     settings: Mapping[str, Any] = field(default_factory=dict)
-    #: contents of the files that settings name, by the setting
+    #: Contents of the files that the settings refer to, by setting name.
     files: Mapping[str, bytes] = field(default_factory=dict)
-    #: it makes a cluster, and is no order for a node that another one has
+    #: True when creating a new cluster, in which case a node of another cluster is never overwritten.
     founds: bool = False
     ready_s: float = READY_S
 
 
 @dataclass(frozen=True)
 class Installed:
-    """A node that runs."""
+    """The result of installing a node."""
 
     name: str
     release: str
-    #: systemd's `system` or `user`, or `process`
+    #: The service type: `system` or `user` for systemd, otherwise `process`.
     service: str
     folder: str
     seconds: float
-    #: who logged in
+    #: The SSH user.
     user: str
-    #: the key that its machine has to show, where it is not the known-hosts file that says so
+    #: The machine's expected SSH host key; empty if the known_hosts file is used instead.
     host_key: str = ""
 
 
@@ -71,29 +72,29 @@ async def install(
     *,
     start: bool = True,
 ) -> Installed:
-    """Install a node and wait until it is ready. Repeated, it does what is missing. Raises MachineFailed.
+    """Install a node and wait until it is ready. A repeated call does only the missing steps. Raises MachineFailed.
 
-    `join_token` is called when a follower needs a token; it may return none. `tell`: see `Shell.open`. Without `start`
-    all is made ready for the start, and a node that runs goes on as it is.
+    `join_token` is called if a follower needs a token, and may return an empty string. `tell` receives progress
+    messages (see `Shell.open`). If `start` is false, the node is prepared but not started or restarted.
     """
-    began = time.monotonic()
-    member = next((one for one in map(parse_member, order.cluster) if one.id == name), None)
+    started_at = time.monotonic()
+    member = next((voter for voter in map(parse_member, order.cluster) if voter.id == name), None)
     shell = await Shell.open(name, machine, access, tell)
     try:
         host, ports = (member.host, [member.port, member.raft_port]) if member else ("", [])
         try:
-            there = await shell.ask("look", host=host, ports=ports)
+            host_info = await shell.ask("look", host=host, ports=ports)
         except NoPython:
             if access.python:
                 raise
             await shell.provide_python()
-            there = await shell.ask("look", host=host, ports=ports)
+            host_info = await shell.ask("look", host=host, ports=ports)
         files = dict(order.files)
-        if why := why_not(there, order):
-            raise MachineFailed(why)
-        place = {"bind": there["bind"], "port": member.port} if member else {}
-        settings = {"node_id": name, "cluster": list(order.cluster), **place, **order.settings}
-        if not (member or there["joined"] or "auth_token_file" in files) and (token := await join_token()):
+        if conflict := why_not(host_info, order):
+            raise MachineFailed(conflict)
+        listen_settings = {"bind": host_info["bind"], "port": member.port} if member else {}
+        settings = {"node_id": name, "cluster": list(order.cluster), **listen_settings, **order.settings}
+        if not (member or host_info["joined"] or "auth_token_file" in files) and (token := await join_token()):
             files["join_token_file"] = token.encode()
         wheel = order.wheel
         prepared = await shell.ask(
@@ -104,53 +105,54 @@ async def install(
             extras=order.extras,
             settings=settings,
         )
-        if start and (prepared["changed"] or there["release"] != wheel.release or not there["pid"]):
+        if start and (prepared["changed"] or host_info["release"] != wheel.release or not host_info["pid"]):
             await shell.ask("switch", release=wheel.release, restart=True)
         if start:
             await wait_ready(shell, order.ready_s, tell)
     finally:
         await shell.close()
-    seconds = time.monotonic() - began
+    seconds = time.monotonic() - started_at
     return Installed(
-        name, wheel.release, there["service"], there["folder"], round(seconds, 1), shell.user, machine.host_key
+        name, wheel.release, host_info["service"], host_info["folder"], round(seconds, 1), shell.user, machine.host_key
     )
 
 
-def why_not(there: Mapping[str, Any], order: Order) -> str:
-    """Why a node must not be installed beside what a machine has already; empty when it may."""
-    if not there["platform"].startswith("linux"):
-        return f"nodes run on Linux, and this machine has {there['platform']}"
-    ours = hashlib.sha256(order.files.get("tls_ca", b"")).hexdigest()
-    if order.founds and there["release"] and there["authority"] != ours:
+def why_not(host_info: Mapping[str, Any], order: Order) -> str:
+    """Return the reason why a node cannot be installed on the inspected machine, or an empty string."""
+    if not host_info["platform"].startswith("linux"):
+        return f"nodes require Linux, but this machine runs {host_info['platform']}"
+    ca_digest = hashlib.sha256(order.files.get("tls_ca", b"")).hexdigest()
+    if order.founds and host_info["release"] and host_info["authority"] != ca_digest:
         return (
-            f"{there['folder']} has a node of another cluster; choose another machine, or if nothing in it is needed"
-            " end that node and delete the directory"
+            f"{host_info['folder']} contains a node of another cluster; choose another machine or, if that node's data"
+            " is not needed, stop the node and delete the directory"
         )
-    if there["taken"] and not there["pid"]:
+    if host_info["taken"] and not host_info["pid"]:
         return (
-            f"port {there['taken'][0]} is taken there; end the program that listens on it (`ss -ltnp` names it), or"
-            " choose other ports: --set port=NUMBER"
+            f"port {host_info['taken'][0]} is already in use on the machine; stop the process that listens on it (see"
+            " `ss -ltnp`), or choose other ports with --set port=NUMBER"
         )
     return ""
 
 
 async def wait_ready(shell: Asks, within_s: float, tell: Callable[[str], None] = lambda sentence: None) -> None:
-    """Wait until the node takes traffic. Raises MachineFailed with its reason, or with the end of its log."""
-    began = told = time.monotonic()
-    deadline = began + within_s
-    silent, processes = 0, set()
+    """Wait until the node is ready. Raises MachineFailed with the node's reason and its last log line."""
+    started_at = reported_at = time.monotonic()
+    deadline = started_at + within_s
+    empty_polls, pids = 0, set()
     while True:
-        said = await shell.ask("ready", within_s=max(0.0, min(deadline - time.monotonic(), TOLD_S)))
-        if said["ready"]:
+        status = await shell.ask("ready", within_s=max(0.0, min(deadline - time.monotonic(), TOLD_S)))
+        if status["ready"]:
             return
-        # A service manager starts it again after a failure: one look without a process says little, many processes do.
-        silent = 0 if said["pid"] else silent + 1
-        processes |= {said["pid"]} - {0}
-        if silent > SILENT_LOOKS or len(processes) > STARTS or time.monotonic() > deadline:
+        # The service manager restarts a failed node, so a single poll without a process does not indicate failure. Many
+        # such polls, or many different process IDs, do.
+        empty_polls = 0 if status["pid"] else empty_polls + 1
+        pids |= {status["pid"]} - {0}
+        if empty_polls > SILENT_LOOKS or len(pids) > STARTS or time.monotonic() > deadline:
             lines = (await shell.ask("log"))["lines"]
-            last = f"; its log ends with: {lines[-1]}" if lines else ""
-            raise MachineFailed(f"the node is not ready: {said['reason']}{last}")
-        if time.monotonic() > told + TOLD_S:
-            told = time.monotonic()
-            tell(f"not ready yet: {said['reason']} ({told - began:.0f} s)")
+            log_suffix = f"; last log line: {lines[-1]}" if lines else ""
+            raise MachineFailed(f"the node is not ready: {status['reason']}{log_suffix}")
+        if time.monotonic() > reported_at + TOLD_S:
+            reported_at = time.monotonic()
+            tell(f"not ready yet: {status['reason']} ({reported_at - started_at:.0f} s)")
         await asyncio.sleep(LOOK_S)

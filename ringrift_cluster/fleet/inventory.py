@@ -1,4 +1,4 @@
-"""Machines beside reality: what an import changes, and which machine's node is up."""
+"""The machine inventory: computes the changes that an import makes, and matches machines to their nodes."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from statemachine.settings import Machine
 from statemachine.state import State
 
 PREFIX = "machine/"
-#: operators' words for a machine on which a node should be up; any other status says why there is none
+#: Statuses of a machine that is expected to run a node. With any other status, no node is expected.
 READY = frozenset({"active", "available", "enabled", "healthy", "ok", "online", "ready", "running", "up"})
 
 
 def plain_word(text: str) -> str:
-    """A word that has a meaning, however it is typed: `GPU Selfplay` is gpu_selfplay."""
+    """Normalize the case and punctuation of a keyword, so that `GPU Selfplay` becomes `gpu_selfplay`."""
     return re.sub(r"[\W_]+", "_", unicodedata.normalize("NFKC", text).casefold()).strip("_")
 
 
@@ -34,100 +34,106 @@ def is_ready(machine: Machine) -> bool:
 
 
 def is_coordinator(machine: Machine) -> bool:
-    """Whether updates leave it out."""
+    """Check whether a machine has the role `coordinator`, which updates skip."""
     return plain_word(machine.role) == "coordinator"
 
 
 def cluster_entry(node: str, url: str, raft: str) -> str:
-    """A voter as `--cluster` takes it, from its HTTP URL and its Raft address."""
-    place = urlsplit(url)
-    return f"{node}={join_address(place.hostname or '', place.port or DEFAULT_PORT)}/{raft.rpartition(':')[2]}"
+    """Format a voter as a `--cluster` entry, given its HTTP URL and its Raft address."""
+    url_parts = urlsplit(url)
+    return f"{node}={join_address(url_parts.hostname or '', url_parts.port or DEFAULT_PORT)}/{raft.rpartition(':')[2]}"
 
 
 def cluster_entries(voters: Voters) -> tuple[str, ...]:
-    """The list for `--cluster`."""
+    """Return the `--cluster` entries of all voters."""
     return tuple(cluster_entry(voter.node, voter.url, voter.raft) for voter in voters.voters)
 
 
 def known_at(machine: Machine, level: int) -> Machine:
-    """A machine without what a cluster at that feature level cannot keep."""
+    """Return a machine without the fields that the given feature level cannot store."""
     return msgspec.convert(as_known_at(machine, level), Machine, from_attributes=True)
 
 
-def difference(known: Mapping[str, MachineView], found: Mapping[str, Machine], source: str) -> list[ChangedMachine]:
-    """What has to change so that the log has what a file says.
+def difference(
+    inventory: Mapping[str, MachineView], imported: Mapping[str, Machine], source: str
+) -> list[ChangedMachine]:
+    """Return the changes that make the inventory match the machines of a hosts file.
 
-    Machines from other sources stay, and so does what the file does not know of one: its host key, its directory, that
-    it is rented, and a price that somebody has set.
+    Machines from other sources are kept. So are the fields that the file does not specify: the host key, the
+    installation directory, the rental record, and a price that an operator has set.
     """
     changes = []
-    for name, wanted in found.items():
-        view = known.get(name)
+    for name, machine in imported.items():
+        view = inventory.get(name)
         if view is None:
-            changes.append(ChangedMachine(MachineChange(name, wanted, 0), "added"))
+            changes.append(ChangedMachine(MachineChange(name, machine, 0), "added"))
             continue
         old = view.machine
-        cents = old.cents if wanted.cents is None else wanted.cents
-        host_key = wanted.host_key or old.host_key
-        new = replace(wanted, host_key=host_key, rented=old.rented, folder=old.folder, cents=cents)
+        cents = old.cents if machine.cents is None else machine.cents
+        host_key = machine.host_key or old.host_key
+        new = replace(machine, host_key=host_key, rented=old.rented, folder=old.folder, cents=cents)
         if new != old:
             changes.append(ChangedMachine(MachineChange(name, new, view.version), "changed", _fields(old, new)))
-    for name, view in known.items():
-        if view.machine.source == source and name not in found and view.machine.rented is None:
+    for name, view in inventory.items():
+        if view.machine.source == source and name not in imported and view.machine.rented is None:
             changes.append(ChangedMachine(MachineChange(name, None, view.version), "removed"))
     return changes
 
 
 def _fields(old: Machine, new: Machine) -> dict[str, tuple[str, str]]:
     before, after = (msgspec.to_builtins(value) for value in (old, new))
-    both = {name: (before.get(name, ""), after.get(name, "")) for name in before | after}
-    return {name: (str(was), str(now)) for name, (was, now) in both.items() if was != now}
+    value_pairs = {name: (before.get(name, ""), after.get(name, "")) for name in before | after}
+    return {
+        name: (str(old_value), str(new_value))
+        for name, (old_value, new_value) in value_pairs.items()
+        if old_value != new_value
+    }
 
 
 def is_expected(machine: Machine) -> bool:
-    """Whether a node should be up there."""
+    """Check whether a machine is expected to run a node."""
     return machine.takes_part and is_ready(machine)
 
 
 def fleet(state: State) -> Fleet:
-    """All machines with their nodes, and the nodes that no machine is known for."""
+    """Return all machines with their nodes, and the nodes that match no machine."""
     machines = state.machines()
-    found = dict(_pairs(machines, state.peers))
+    nodes_by_machine = dict(_pairs(machines, state.peers))
     voters = {voter.node for voter in state.voters.voters}
     views = []
     for name, machine in machines.items():
-        peer = found.get(name)
-        row: Setting = state.settings[f"{PREFIX}{name}"]
+        peer = nodes_by_machine.get(name)
+        setting: Setting = state.settings[f"{PREFIX}{name}"]
         views.append(
             MachineView(
                 name=name,
                 machine=machine,
-                version=row.version,
+                version=setting.version,
                 node_id=peer.peer if peer else "",
                 state=_state_of(machine, peer),
                 release=peer.facts.release if peer else "",
                 votes=(peer.peer if peer else name) in voters,
             )
         )
-    taken = {peer.peer for peer in found.values()}
-    return Fleet(views, sorted(set(state.peers) - taken), rentals.unknown(state.rentals, machines))
+    matched_nodes = {peer.peer for peer in nodes_by_machine.values()}
+    return Fleet(views, sorted(set(state.peers) - matched_nodes), rentals.unknown(state.rentals, machines))
 
 
 def _pairs(machines: Mapping[str, Machine], peers: Mapping[str, Peer]) -> Iterator[tuple[str, Peer]]:
-    """Each machine's node: the one of its name, else the only one that no other machine has at its address."""
-    named = {name: peers[name] for name in machines if name in peers}
-    yield from named.items()
-    rest: dict[str, list[Peer]] = {}
+    """Yield each machine's node: the node with the same name, or else the only unmatched node at its address."""
+    matched_by_name = {name: peers[name] for name in machines if name in peers}
+    yield from matched_by_name.items()
+    unmatched_by_address: dict[str, list[Peer]] = {}
     for peer in peers.values():
-        if peer.peer not in named:
-            for place in {urlsplit(peer.address).hostname or "", peer.facts.hostname} - {"", "127.0.0.1", "::1"}:
-                rest.setdefault(place, []).append(peer)
+        if peer.peer not in matched_by_name:
+            for address in {urlsplit(peer.address).hostname or "", peer.facts.hostname} - {"", "127.0.0.1", "::1"}:
+                unmatched_by_address.setdefault(address, []).append(peer)
     for name, machine in machines.items():
-        if name not in named:
-            places = {machine.address, machine.other_address, name} - {""}
-            there = {peer.peer: peer for place in places for peer in rest.get(place, ())}
-            if len(there) == 1:
-                yield name, next(iter(there.values()))
+        if name not in matched_by_name:
+            addresses = {machine.address, machine.other_address, name} - {""}
+            candidates = {peer.peer: peer for address in addresses for peer in unmatched_by_address.get(address, ())}
+            if len(candidates) == 1:
+                yield name, next(iter(candidates.values()))
 
 
 def _state_of(machine: Machine, peer: Peer | None) -> str:

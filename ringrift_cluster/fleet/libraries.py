@@ -1,7 +1,7 @@
-"""Installs the libraries of a release into a virtual environment: the tested versions, and the right build of torch.
+"""Installs a release's dependencies into a virtual environment: the tested versions and a suitable torch build.
 
-It is sent to the machine with `on_machine` and uses only the standard library. It is also a program, which acts on
-the environment of its interpreter:
+This module is sent to the machine with `on_machine` and uses only the standard library. It can also be run as a
+command, which installs into the environment of its own interpreter:
 
     python -m ringrift_cluster.fleet.libraries install WHEEL [EXTRAS]
     python -m ringrift_cluster.fleet.libraries gpu-torch     install only torch, and only on a machine with a GPU
@@ -31,7 +31,7 @@ from executors.machine.torch_builds import (
 )
 from ringrift_cluster.fleet.node_service import ServiceFailed, require_space, run, run_long, say
 
-#: The tested versions inside a wheel. Wheels of 0.3.0 and earlier do not have the file.
+#: Path of the pinned dependency versions inside a wheel. Wheels of 0.3.0 and earlier do not have this file.
 PINS_FILE = "ringrift_cluster/constraints.txt"
 TORCH_EXTRAS = frozenset({"workloads", "demo", "mctx"})
 #: Free space that an installation needs, including the downloads.
@@ -43,7 +43,7 @@ _CHECK_CUDA = (
 
 
 def describe_requirements(wheel: zipfile.ZipFile) -> dict[str, object]:
-    """Return the properties of a wheel that determine its libraries."""
+    """Return the properties of a wheel that determine which dependencies are installed."""
     metadata = next(wheel.read(name) for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
     needs = [line for line in metadata.decode().splitlines() if line.startswith("Requires-Dist:")]
     return {"needs": needs, "pins": hashlib.sha256(_read_pins(wheel).encode()).hexdigest()}
@@ -64,18 +64,18 @@ class VirtualEnvironment:
         self._report = report
 
     def install(self, wheel_path: Path, extras: str) -> None:
-        """Install what a wheel needs, unless that was installed last. Extras stay until others are named."""
+        """Install a wheel's dependencies unless they are up to date. Empty `extras` keeps the previous extras."""
         record_path = self._path / "installed.json"
         record = json.loads(record_path.read_text()) if record_path.exists() else {}
         extras = extras or record.get("extras", "")
         with zipfile.ZipFile(wheel_path) as wheel:
-            wanted, pins = {**describe_requirements(wheel), "extras": extras}, _read_pins(wheel)
+            requirements, pins = {**describe_requirements(wheel), "extras": extras}, _read_pins(wheel)
         pinned_torch = re.search(r"(?m)^torch==(\S+)", pins)
         version = pinned_torch[1] if pinned_torch else TORCH_VERSION
         needs_torch = bool(TORCH_EXTRAS & {extra.strip().lower() for extra in extras.split(",")})
         build = self.select_build() if needs_torch else None
         lacks_torch = needs_torch and not self._has_torch(version, build)
-        if lacks_torch or record != wanted:
+        if lacks_torch or record != requirements:
             torch_bytes = CPU_TORCH_BYTES if build is CPU_BUILD else CUDA_TORCH_BYTES
             require_space(self._path.parent, BASE_BYTES + (torch_bytes if lacks_torch else 0))
             self._create()
@@ -86,17 +86,17 @@ class VirtualEnvironment:
             constraints = self._path / "constraints.txt"
             constraints.write_text(pins, encoding="utf-8")
             self._pip_install("-c", str(constraints), f"{wheel_path}[{extras}]" if extras else str(wheel_path))
-            record_path.write_text(json.dumps(wanted))
+            record_path.write_text(json.dumps(requirements))
         if build is not None:
             self.check_torch(build)
 
     def select_build(self) -> TorchBuild | None:
-        """Return the build for this machine, or None if its driver does not respond."""
+        """Return the torch build for this machine, or None if the GPU driver does not respond."""
         try:
             return choose_build(*query_driver(self._visible_gpus))
         except DriverQueryError as error:
-            # A driver often fails only until the next reboot, which is no reason to replace a CUDA build.
-            self._report(f"{error}; the build of torch is not checked")
+            # Driver failures often end with the next reboot, so they do not justify replacing a CUDA build.
+            self._report(f"{error}; skipping the check of the torch build")
             return None
         except NoTorchBuildError as error:
             raise ServiceFailed(str(error)) from error
@@ -113,7 +113,7 @@ class VirtualEnvironment:
         # With ===, an installed build with a local label such as +cpu does not satisfy the requirement.
         requirement = f"torch==={version}" if build.is_on_pypi else f"torch=={version}+{build.name}"
         try:
-            # The index that is configured for pip comes first, because it may be the only one that is reachable.
+            # Try pip's configured index first, because it may be the only reachable one.
             self._pip_install("--no-deps", requirement)
         except ServiceFailed:
             try:

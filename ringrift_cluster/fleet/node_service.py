@@ -1,6 +1,7 @@
-"""The service that keeps a node running on its machine: systemd, the user's systemd, or the script `keep`.
+"""Keeps a node running on its machine, using system-wide systemd, per-user systemd, or the `keep` script.
 
-It also has the helpers that the programs sent to a machine share, so it uses only the standard library of Python 3.10.
+This module also contains the helpers shared by the modules that are sent to a machine, so it uses only the Python 3.10
+standard library.
 """
 
 from __future__ import annotations
@@ -22,15 +23,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, BinaryIO
 
-#: a line that begins so is the answer; a login may print others
+#: Prefix of the response line, which distinguishes it from the output of login scripts.
 MARK = "ringrift-answer "
-#: a line that begins so says what is being done, before there is an answer
+#: Prefix of the progress messages that are printed before the response.
 SAID = "ringrift-says "
-#: there while systemd runs this machine
+#: This directory exists if the machine was booted with systemd.
 BOOTED = Path("/run/systemd/system")
-#: how long a node may take to leave
+#: Time that a node is given to shut down.
 STOP_S = 90.0
-#: how long a node that fails is watched where its journal cannot be read
+#: Time for which a failing node is run directly to capture its output, if its systemd journal is unreadable.
 WATCH_S = 10
 
 START = """#!/bin/sh
@@ -74,48 +75,48 @@ WantedBy={target}
 """
 
 
-class ServiceFailed(Exception):  # noqa: N818 - an answer
-    """What went wrong on this machine, in one sentence that says what to do."""
+class ServiceFailed(Exception):  # noqa: N818 - named after the outcome
+    """An operation on this machine failed. The message tells the operator what to do."""
 
 
 def run(*command: str, env: Mapping[str, str] | None = None) -> str:
-    """The output of a command. Raises Failed with its last lines."""
-    done = subprocess.run(
+    """Run a command and return its output. Raises ServiceFailed with the last lines of output if it fails."""
+    result = subprocess.run(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, env=env
     )
-    text = done.stdout.decode("utf-8", "replace").strip()
-    if done.returncode:
-        raise _failed(command, done.returncode, text.splitlines()[-3:])
+    text = result.stdout.decode("utf-8", "replace").strip()
+    if result.returncode:
+        raise _failed(command, result.returncode, text.splitlines()[-3:])
     return text
 
 
-def _failed(command: Sequence[str], code: int, last: Iterable[str]) -> ServiceFailed:
-    return ServiceFailed(f"`{' '.join(command)[:200]}` ended with {code}: {' | '.join(last)}")
+def _failed(command: Sequence[str], code: int, last_lines: Iterable[str]) -> ServiceFailed:
+    return ServiceFailed(f"`{' '.join(command)[:200]}` exited with code {code}: {' | '.join(last_lines)}")
 
 
-def say(sentence: str) -> None:
-    """Tell the operator what is being done."""
-    sys.stdout.write(f"\n{SAID}{json.dumps(sentence)}\n")
+def say(message: str) -> None:
+    """Send a progress message to the operator."""
+    sys.stdout.write(f"\n{SAID}{json.dumps(message)}\n")
     sys.stdout.flush()
 
 
 def run_long(*command: str, report: Callable[[str], None] = say) -> None:
-    """Run a command of minutes, and pass on what it says. Raises Failed with its last lines."""
+    """Run a slow command and forward its output to `report`. Raises ServiceFailed with the last lines if it fails."""
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
     ) as process:
-        last: deque[str] = deque(maxlen=3)
+        last_lines: deque[str] = deque(maxlen=3)
         try:
             for line in process.stdout or ():
                 if text := line.strip():
-                    last.append(text)
+                    last_lines.append(text)
                     report(text)
         except OSError:
-            # The operator has gone, and the next one must not find two of them at work.
+            # The operator has disconnected. Kill the command, so that a retry does not run it twice concurrently.
             process.kill()
             raise
     if process.returncode:
-        raise _failed(command, process.returncode, last)
+        raise _failed(command, process.returncode, last_lines)
 
 
 def node_folder(root: str, name: str) -> Path:
@@ -126,49 +127,49 @@ def node_folder(root: str, name: str) -> Path:
         raise ServiceFailed(f"{root}: {error}") from None
     if re.search(r"[:$\x00-\x1f\x7f]", str(folder)):
         raise ServiceFailed(
-            f"{str(folder)!r} cannot hold a node: pip and venv take no colon, dollar sign or line end there;"
-            " name another --dir, or give the node another name"
+            f"cannot install a node in {str(folder)!r}: pip and venv do not support colons, dollar signs or newlines"
+            " in paths; specify another --dir or another node name"
         )
     return folder
 
 
 @contextmanager
 def installation_lock(folder: Path) -> Iterator[None]:
-    """Create the directory of a node, and wait until no other command installs into it."""
+    """Create a node's directory and lock it, waiting for any other installation into it to finish."""
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (folder / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(f"another command installs into {folder}; waiting for it")
+            say(f"waiting for another installation into {folder} to finish")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def require_space(folder: Path, required_bytes: int) -> None:
-    """Raise ServiceFailed if a directory has less free space."""
+    """Raise ServiceFailed if a directory has less than `required_bytes` of free space."""
     if (free := shutil.disk_usage(folder).free) < required_bytes:
         raise ServiceFailed(
-            f"{folder} has {free // 10**6} MB free, and a node needs {required_bytes // 10**6} MB for this"
-            " installation; free some space there, or name another --dir"
+            f"{folder} has {free // 10**6} MB free, but this installation needs {required_bytes // 10**6} MB;"
+            " free some disk space or specify another --dir"
         )
 
 
 def answer_request(stream: BinaryIO, handler: Callable[..., dict[str, Any]]) -> None:
-    """Answer the request in a stream: a line of JSON, followed by the files that it lists."""
+    """Handle one request and print the response. A request is a line of JSON followed by the files that it lists."""
     request = json.loads(stream.readline())
     files = {name: stream.read(size) for name, size in request.pop("files").items()}
     try:
-        answer = handler(files, **request)
+        response = handler(files, **request)
     except (ServiceFailed, OSError, ValueError) as error:
-        answer = {"error": str(error)}
+        response = {"error": str(error)}
         if isinstance(error, OSError) and error.filename:
-            answer = {"error": f"{error.filename}: {error.strerror}"}
-    sys.stdout.write(f"\n{MARK}{json.dumps(answer)}\n")
+            response = {"error": f"{error.filename}: {error.strerror}"}
+    sys.stdout.write(f"\n{MARK}{json.dumps(response)}\n")
 
 
 def _loginctl(*arguments: str) -> str:
-    """The value of one property; empty when it cannot be had."""
+    """Return the value of a `loginctl` property, or an empty string if the query fails."""
     try:
         return run("loginctl", *arguments).partition("=")[2]
     except (ServiceFailed, OSError):
@@ -176,7 +177,7 @@ def _loginctl(*arguments: str) -> str:
 
 
 class Service:
-    """How the node is kept running: by systemd, by the user's systemd, or by the script `keep`."""
+    """The service that keeps a node running: system-wide systemd, per-user systemd, or the `keep` script."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder = folder
@@ -200,26 +201,26 @@ class Service:
         return "user"
 
     def check_logout(self) -> None:
-        """Have the node go on when its user logs out. Raises Failed where it would end."""
+        """Ensure that the node keeps running after its user logs out. Raises ServiceFailed if it would not."""
         if self.kind == "system" or not BOOTED.is_dir():
             return
-        number = str(os.geteuid())
+        uid = str(os.geteuid())
         try:
             user = pwd.getpwuid(os.geteuid()).pw_name
         except KeyError:
-            user = number
+            user = uid
         if self.kind == "user":
-            if _loginctl("show-user", number, "-p", "Linger") != "yes":
-                subprocess.run(["loginctl", "enable-linger", number], check=False, capture_output=True)
-            if _loginctl("show-user", number, "-p", "Linger") != "yes":
+            if _loginctl("show-user", uid, "-p", "Linger") != "yes":
+                subprocess.run(["loginctl", "enable-linger", uid], check=False, capture_output=True)
+            if _loginctl("show-user", uid, "-p", "Linger") != "yes":
                 raise ServiceFailed(
-                    f"the node would end when {user} logs out; run this on that machine, then this command again: "
+                    f"the node would stop when {user} logs out; run this on the machine and then try again: "
                     f"sudo loginctl enable-linger {shlex.quote(user)}"
                 )
         elif _loginctl("show-user", "-p", "KillUserProcesses") == "yes":
             raise ServiceFailed(
-                f"that machine ends what {user} runs at the logout (KillUserProcesses), and the systemd of {user} does "
-                "not answer; install the node as root"
+                f"the machine kills the processes of {user} at logout (KillUserProcesses), and that user's systemd "
+                "instance does not respond; install the node as root"
             )
 
     def install(self) -> None:
@@ -229,56 +230,60 @@ class Service:
             path.chmod(0o755)
         if self.kind == "process":
             return
-        place = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user").expanduser()
-        place.mkdir(parents=True, exist_ok=True)
+        unit_dir = Path("/etc/systemd/system" if self.kind == "system" else "~/.config/systemd/user").expanduser()
+        unit_dir.mkdir(parents=True, exist_ok=True)
         target = "multi-user.target" if self.kind == "system" else "default.target"
-        # systemd reads quotes, specifiers and variables in a command.
+        # Escape quotes, specifiers and variables, which systemd would interpret in a command line.
         start = re.sub(r'(["\\])', r"\\\1", str(self.folder / "start")).replace("%", "%%").replace("$", "$$")
         text = UNIT.format(name=self.name, start=start, target=target)
-        (place / self.unit).write_text(text, encoding="utf-8")
+        (unit_dir / self.unit).write_text(text, encoding="utf-8")
         run(*self._systemctl, "daemon-reload")
         run(*self._systemctl, "enable", self.unit)
 
     def restart(self) -> None:
-        """End the node if it runs, and start it. Jobs go on under their shims, and the next process adopts them."""
-        # Also where systemd keeps it from this time on.
+        """Stop the node if it is running, then start it. Jobs keep running, and the new process reattaches to them."""
+        # The `keep` script may have started the node even if systemd manages it from now on.
         self._stop_kept()
         if self.kind != "process":
-            # After many failures in a row systemd would refuse to start it.
+            # Reset the failure counter, because systemd refuses to start a unit after many consecutive failures.
             subprocess.run([*self._systemctl, "reset-failed", self.unit], check=False, capture_output=True)
             run(*self._systemctl, "restart", self.unit)
             return
         log = self.folder / "node.log"
         if log.exists() and log.stat().st_size > 64 * 1024 * 1024:
             log.replace(self.folder / "node.log.1")
-        with (self.folder / "keep.log").open("wb") as said:
+        with (self.folder / "keep.log").open("wb") as keep_log:
             subprocess.Popen(
-                [str(self.folder / "keep")], stdin=subprocess.DEVNULL, stdout=said, stderr=said, start_new_session=True
+                [str(self.folder / "keep")],
+                stdin=subprocess.DEVNULL,
+                stdout=keep_log,
+                stderr=keep_log,
+                start_new_session=True,
             )
 
     def _stop_kept(self) -> None:
-        """End the node that the script `keep` has started."""
-        # First what would start the node again.
+        """Stop the node that the `keep` script started."""
+        # Kill the script first, because it would restart the node.
         if keeper := self._process("keep.pid"):
             os.kill(keeper, signal.SIGKILL)
         pid = self._process("node.pid")
         if not pid:
             return
-        say("waiting for the node to end")
+        say("waiting for the node to stop")
         os.kill(pid, signal.SIGTERM)
         deadline = time.monotonic() + STOP_S
         while self._process("node.pid") == pid:
             if time.monotonic() > deadline:
-                raise ServiceFailed(f"the node (process {pid}) did not end within {STOP_S:g} s")
-            # It is no child of this process, which is therefore not told of its end.
+                raise ServiceFailed(f"the node (process {pid}) did not stop within {STOP_S:g} s")
+            # The node is not a child of this process, so its exit can only be detected by polling.
             time.sleep(0.05)
 
     def is_moving(self) -> bool:
-        """Whether the script `keep` has started the node, and systemd is to keep it from the next restart on."""
+        """Check whether the `keep` script started the node, but systemd will manage it after the next restart."""
         return self.kind != "process" and self._process("node.pid") > 0
 
     def pid(self) -> int:
-        """The process of the node; 0 when there is none."""
+        """Return the node's process ID, or 0 if the node is not running."""
         if self.kind != "process" and (
             pid := int(run(*self._systemctl, "show", "--property=MainPID", "--value", self.unit) or 0)
         ):
@@ -286,36 +291,36 @@ class Service:
         return self._process("node.pid")
 
     def journal(self) -> list[str]:
-        """What the node wrote last; empty where nobody keeps it, or this user may not read it."""
+        """Return the last lines of the node log, or an empty list if the log is missing or unreadable."""
         scope = ["--user"] if self.kind == "user" else []
-        # Without what systemd says of the unit.
-        chosen = ["-u", self.unit, "_TRANSPORT=stdout", "-n", "20"]
+        # Select only the node's output, without systemd's own messages about the unit.
+        filters = ["-u", self.unit, "_TRANSPORT=stdout", "-n", "20"]
         try:
             if self.kind == "process":
                 text = (self.folder / "node.log").read_bytes()[-4096:]
             else:
-                command = ["journalctl", *scope, *chosen, "-o", "cat", "--no-pager", "--quiet"]
+                command = ["journalctl", *scope, *filters, "-o", "cat", "--no-pager", "--quiet"]
                 text = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False).stdout
         except OSError:
             return []
         return text.decode("utf-8", "replace").splitlines()
 
     def watch_start(self) -> list[str]:
-        """Start the node by hand for a moment, to hear why it fails, and leave it to systemd again."""
+        """Run the node directly for a short time to capture its error output, then start it through systemd again."""
         run(*self._systemctl, "stop", self.unit)
         command = ["timeout", "-k", "5", str(WATCH_S), str(self.folder / "start")]
-        done = subprocess.run(
+        result = subprocess.run(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
         )
         subprocess.run([*self._systemctl, "start", "--no-block", self.unit], check=False, capture_output=True)
-        return done.stdout.decode("utf-8", "replace").splitlines()
+        return result.stdout.decode("utf-8", "replace").splitlines()
 
     def _process(self, file: str) -> int:
-        """A process by the file with its number; 0 when it has ended."""
+        """Return the process ID in a PID file, or 0 if that process has exited."""
         try:
             pid = int((self.folder / file).read_text())
-            # A number is given again to another process.
-            there = Path(f"/proc/{pid}/cwd").samefile(self.folder)
+            # Check the working directory, because the process ID may have been reused.
+            is_ours = Path(f"/proc/{pid}/cwd").samefile(self.folder)
         except (OSError, ValueError):
             return 0
-        return pid if there else 0
+        return pid if is_ours else 0

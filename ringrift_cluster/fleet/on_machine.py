@@ -1,16 +1,17 @@
-"""The program that installs, starts and restarts a node on its machine. It is sent over SSH and answers one request.
+"""The remote program that installs, starts and restarts a node. It is sent over SSH and handles one request.
 
-It uses `node_service` and `libraries`, which are sent with it, the standard library, and Python 3.11 or newer.
-All that a node needs lies in one directory:
+It requires Python 3.11 or newer, and uses only the standard library and the modules that are sent with it, such as
+`node_service` and `libraries`. All of a node's files are in one directory:
 
     python/            an interpreter, if the machine has no suitable one (see `private_python`)
-    env/               a virtual environment with the libraries, and with torch where it was asked for
-    releases/ID/       a virtual environment with one release, which finds the libraries in env/
+    env/               a virtual environment with the dependencies, including torch if it was requested
+    releases/ID/       a virtual environment with one release, which uses the dependencies in env/
     current            a link to the release that is started next
     proven             a link to the last release with which the node became ready
-    node.toml          settings; the files that they name lie beside it
+    node.toml          the node configuration; the files that it refers to are in the same directory
     data/              the node's data directory
-    start, keep        start the node; start it again after a failure, where no service manager does that
+    start              the script that starts the node
+    keep               the script that restarts the node after a failure, if there is no service manager
 """
 
 from __future__ import annotations
@@ -45,43 +46,43 @@ from ringrift_cluster.fleet.node_service import (
     run,
 )
 
-#: releases that are kept beside those in use
+#: Number of most recent releases to keep, in addition to the releases that are in use.
 KEPT = 3
 DEFAULT_PORT = 8770
-#: between two looks at a node that becomes ready
+#: Interval between readiness checks of a starting node.
 LOOK_S = 0.2
 
 
 def toml(value: object) -> str:
-    """A setting's value in TOML. Raises ValueError when it has none there."""
+    """Format a setting's value as TOML. Raises ValueError if TOML cannot represent the value."""
     if isinstance(value, list):
         return f"[{', '.join(map(toml, value))}]"
     if not isinstance(value, str | bool | int | float):
-        raise ValueError(f"{json.dumps(value)} is no value of a setting")
-    # JSON's texts, numbers and flags are TOML's too, but for its way to write characters as pairs of numbers.
+        raise ValueError(f"invalid setting value {json.dumps(value)}; expected a string, number, boolean or list")
+    # JSON strings, numbers and booleans are also valid TOML, except for surrogate pair escapes.
     text = json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
     text.encode()
     return {"NaN": "nan", "Infinity": "inf", "-Infinity": "-inf"}.get(text, text)
 
 
 def listening_place(host: str, ports: Sequence[int]) -> tuple[str, list[int]]:
-    """Where a node listens that others reach at a host, and which of its ports are taken there.
+    """Return the bind address for a node that others reach at `host`, and which of `ports` are already in use.
 
-    On all addresses, where the machine itself does not have that one, as behind a router, or takes the name for its
-    own loopback.
+    The node binds to all interfaces if `host` is not a local address, for example behind a router, or if the machine
+    resolves that name to its own loopback address.
     """
     try:
         address = str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
     except OSError:
         address = ""
-    is_others = host in ("localhost", address) or (address and not ipaddress.ip_address(address).is_loopback)
-    if not is_others or _trouble(address, 0):
-        host = address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - with certificates and tokens
+    is_usable = host in ("localhost", address) or (address and not ipaddress.ip_address(address).is_loopback)
+    if not is_usable or _trouble(address, 0):
+        host = address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - protected by TLS and tokens
     return host, [port for port in ports if _trouble(address, port) == errno.EADDRINUSE]
 
 
 def _trouble(address: str, port: int) -> int:
-    """The number of the error with which nobody can listen there; 0 when it works."""
+    """Try to listen on an address and port. Return the error number, or 0 on success."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -93,31 +94,31 @@ def _trouble(address: str, port: int) -> int:
 
 
 class Installation:
-    """One node's directory."""
+    """The installation directory of one node."""
 
     def __init__(self, root: str, name: str) -> None:
         self.name = name
         self.folder = node_folder(root, name)
         self.current = self.folder / "current"
         self.proven = self.folder / "proven"
-        #: there while the settings are newer than the process of the node
+        #: This marker file exists while the node must be restarted to apply new settings.
         self.unapplied = self.folder / "unapplied"
         self.service = Service(self.folder, name)
 
     def release(self) -> str:
-        """The id of the release that runs, else of the one that is started next; empty when there is none."""
+        """Return the ID of the running release, or else of the release that starts next, or an empty string."""
         if not self.current.is_symlink():
             return ""
         try:
             python = Path(os.fsdecode(Path(f"/proc/{self.service.pid()}/cmdline").read_bytes().split(b"\0")[0]))
         except OSError:
             python = Path()
-        # releases/ID/bin/python; another program while it is being started
+        # The executable is releases/ID/bin/python, except while the start script is still running.
         release = python.parent.parent
         return release.name if release.parent == self._releases() else self.current.resolve().name
 
     def _releases(self) -> Path:
-        """Where the releases are as the command line of a node names it, without links."""
+        """Return the releases directory with symbolic links resolved, as it appears in a node's command line."""
         return (self.folder / "releases").resolve()
 
     def _point(self, link: Path, release: str) -> None:
@@ -126,11 +127,11 @@ class Installation:
         new.symlink_to(f"releases/{release}")
         new.replace(link)
 
-    # --- requests -----------------------------------------------------------------------------------
+    # --- Request handlers ---------------------------------------------------------------------------
 
     def do_look(self, files: Mapping[str, bytes], host: str = "", ports: Sequence[int] = ()) -> dict[str, Any]:
-        """What is here already, and where a voter would listen that others reach at a host."""
-        bind, taken = listening_place(host, ports) if host else ("", [])
+        """Describe the machine and any existing installation, and choose the bind address for a voter at `host`."""
+        bind, ports_in_use = listening_place(host, ports) if host else ("", [])
         return {
             "python": platform.python_version(),
             "platform": f"{sys.platform}-{platform.machine()}",
@@ -141,11 +142,11 @@ class Installation:
             "pid": self.service.pid() if self.current.is_symlink() else 0,
             "authority": self._authority(),
             "bind": bind,
-            "taken": taken,
+            "taken": ports_in_use,
         }
 
     def _authority(self) -> str:
-        """The digest of the authority that the node trusts, which is its cluster's own; empty without one."""
+        """Return the SHA-256 digest of the node's CA certificate, which identifies its cluster, or an empty string."""
         settings = self._settings() if (self.folder / "node.toml").exists() else {}
         try:
             return hashlib.sha256(Path(settings["tls_ca"]).read_bytes()).hexdigest()
@@ -155,14 +156,14 @@ class Installation:
     def do_prepare(
         self, files: Mapping[str, bytes], wheel: str, release: str, extras: str = "", settings: Any = None
     ) -> dict[str, Any]:
-        """Install a release beside the present one, which goes on. Repeated, it does what is missing.
+        """Install a release next to the current one, which keeps running. A repeated call does only the missing steps.
 
-        `changed`: the node has to be restarted to take its settings.
+        In the response, `changed` is true if the node must be restarted to apply its settings.
         """
         if not settings and not (self.folder / "node.toml").exists():
             raise ServiceFailed(
-                f"no node is installed in {self.folder}; name the directory with --dir if it is in another one, "
-                f"else run `ringrift-node fleet install {self.name}`"
+                f"no node is installed in {self.folder}; if the node is in another directory, specify it with --dir; "
+                f"otherwise run `ringrift-node fleet install {self.name}`"
             )
         self.service.check_logout()
         with installation_lock(self.folder):
@@ -176,136 +177,141 @@ class Installation:
         return {"changed": self.unapplied.exists()}
 
     def do_switch(self, files: Mapping[str, bytes], release: str, restart: bool) -> dict[str, Any]:
-        """Make a release the current one, and perhaps restart the node into it.
+        """Make a release the current one, and restart the node if `restart` is set.
 
-        Answers with the one to go back to: the one that runs, or if that does not work the last one that did.
+        In the response, `before` is the release to roll back to: the running release or, if the node does not respond,
+        the last release with which it became ready.
         """
         if not (self.folder / "releases" / release / "complete").exists():
             raise ServiceFailed(f"release {release} is not installed in {self.folder}")
-        works = not self.current.is_symlink() or self._ask("ready") is not None
-        before = self.release() if works or not self.proven.is_symlink() else self.proven.resolve().name
+        is_working = not self.current.is_symlink() or self._ask("ready") is not None
+        rollback_release = self.release() if is_working or not self.proven.is_symlink() else self.proven.resolve().name
         self._point(self.current, release)
         if restart:
             self.service.restart()
             self.unapplied.unlink(missing_ok=True)
-        return {"before": before, "service": self.service.kind}
+        return {"before": rollback_release, "service": self.service.kind}
 
     def do_ready(self, files: Mapping[str, bytes], within_s: float = 0.0) -> dict[str, Any]:
-        """Whether the node takes traffic, as it says itself, and with which release.
+        """Return whether the node reports that it is ready, and which release it runs.
 
-        With `within_s` it waits so long for a process that is there to become ready. `changed`: the node has to be
-        restarted to take its settings.
+        If the node's process is running, wait up to `within_s` seconds for it to become ready. In the response,
+        `changed` is true if the node must be restarted to apply its settings.
         """
         deadline = time.monotonic() + within_s
-        found = first = self._readiness()
-        while not found["ready"] and found["pid"] == first["pid"] > 0 and time.monotonic() < deadline:
+        status = first_status = self._readiness()
+        while not status["ready"] and status["pid"] == first_status["pid"] > 0 and time.monotonic() < deadline:
             time.sleep(LOOK_S)
-            found = self._readiness()
-        return found
+            status = self._readiness()
+        return status
 
     def _readiness(self) -> dict[str, Any]:
-        said, pid, release = self._ask("ready"), self.service.pid(), self.release()
-        answers = said is not None and pid > 0
-        said = said or {"reason": f"it does not answer at {self._url()}"}
-        ready = answers and bool(said.get("ready"))
+        response, pid, release = self._ask("ready"), self.service.pid(), self.release()
+        is_responding = response is not None and pid > 0
+        response = response or {"reason": f"no response from {self._url()}"}
+        ready = is_responding and bool(response.get("ready"))
         if ready and self.proven.resolve().name != release:
             self._point(self.proven, release)
         return {
             "ready": ready,
-            "reason": said.get("reason", ""),
+            "reason": response.get("reason", ""),
             "pid": pid,
-            "answers": answers,
+            "answers": is_responding,
             "release": release,
             "changed": self.unapplied.exists(),
         }
 
     def _settings(self) -> dict[str, Any]:
-        """The settings of the node, as they are. Raises Failed."""
+        """Read the node configuration file. Raises ServiceFailed if it is invalid."""
         path = self.folder / "node.toml"
         text = path.read_text(encoding="utf-8")
         try:
             return tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
             try:
-                # 0.2.0 wrote each value as JSON, also where TOML has no such thing.
+                # Release 0.2.0 wrote each value as JSON, even if the result was not valid TOML.
                 return {
-                    name: json.loads(value) for name, _, value in (one.partition(" = ") for one in text.splitlines())
+                    name: json.loads(value) for name, _, value in (line.partition(" = ") for line in text.splitlines())
                 }
             except ValueError:
-                raise ServiceFailed(f"the settings {path} are no TOML ({error}); mend them") from None
+                raise ServiceFailed(f"{path} is not valid TOML ({error}); fix the file") from None
 
     def _url(self) -> str:
         settings = self._settings()
         bind = str(settings.get("bind", "127.0.0.1"))
-        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)  # noqa: S104 - where it listens is its own affair
+        host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)  # noqa: S104 - only a lookup key
         host = f"[{host}]" if ":" in host else host
         scheme = "https" if "tls_cert" in settings else "http"
         return f"{scheme}://{host}:{settings.get('port', DEFAULT_PORT)}"
 
     def _ask(self, probe: str) -> dict[str, Any] | None:
-        """What the node answers to a probe; None when nobody does. Raises Failed when it is another node."""
+        """Return the node's response to a probe, or None if there is no response.
+
+        Raises ServiceFailed if a different node responds.
+        """
         url = self._url()
-        # It is this machine's own node, and its certificate may be for other names.
+        # Skip TLS verification: the node is local, and its certificate may be issued for other host names.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        direct = urllib.request.build_opener(
+        opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
-        said = []
+        responses = []
         for path in ("health", probe):
             try:
-                with direct.open(f"{url}/{path}", timeout=5) as answer:
-                    said.append(json.load(answer))
+                with opener.open(f"{url}/{path}", timeout=5) as response:
+                    responses.append(json.load(response))
             except urllib.error.HTTPError as error:
-                said.append(json.loads(error.read() or b"{}"))
+                responses.append(json.loads(error.read() or b"{}"))
             except (OSError, ValueError):
                 return None
-        other, own = said[0].get("node_id", self.name), self._settings().get("node_id", self.name)
-        if other != own:
+        actual_id, expected_id = responses[0].get("node_id", self.name), self._settings().get("node_id", self.name)
+        if actual_id != expected_id:
             raise ServiceFailed(
-                f"another node, {other}, listens at {url}; give {self.name} a port of its own: --set port=NUMBER"
+                f"another node, {actual_id}, is listening at {url}; choose another port for {self.name} "
+                "with --set port=NUMBER"
             )
-        return dict(said[1])
+        return dict(responses[1])
 
     def do_log(self, files: Mapping[str, bytes]) -> dict[str, Any]:
-        """The last lines that the node wrote."""
+        """Return the last lines of the node log."""
         lines = self.service.journal()
         if not lines and self.service.kind != "process" and self._ask("ready") is None:
             lines = self.service.watch_start()
         return {"lines": lines[-8:]}
 
-    # --- parts of `prepare` -------------------------------------------------------------------------
+    # --- Steps of the `prepare` request -------------------------------------------------------------
 
     def _write_settings(self, files: Mapping[str, bytes], settings: Mapping[str, Any]) -> bool:
-        """Settings that are given win over those that are there. Returns whether something is different now."""
+        """Merge new settings and their files into the node configuration. Return whether anything changed."""
         path = self.folder / "node.toml"
-        known = self._settings() if path.exists() else {}
+        existing = self._settings() if path.exists() else {}
         changed = False
-        merged = {**known, "data_dir": str(self.folder / "data"), **settings}
+        merged = {**existing, "data_dir": str(self.folder / "data"), **settings}
         for name, data in files.items():
             if not name.endswith(".whl"):
                 changed |= _write(self.folder / name, data)
                 merged[name] = str(self.folder / name)
-        # One that is null is taken out.
+        # A value of None removes the setting.
         lines = [f"{name} = {toml(value)}\n" for name, value in sorted(merged.items()) if value is not None]
         return _write(path, "".join(lines).encode()) or changed
 
     def _write_release(self, data: bytes, wheel: str, release: str, extras: str) -> None:
-        made = self.folder / "releases" / release
+        release_dir = self.folder / "releases" / release
         self._install_libraries(data, wheel, extras)
-        if (made / "complete").exists():
+        if (release_dir / "complete").exists():
             return
-        shutil.rmtree(made, ignore_errors=True)
+        shutil.rmtree(release_dir, ignore_errors=True)
         python = str(self.folder / "env" / "bin" / "python")
-        run(python, "-m", "venv", "--without-pip", str(made))
-        (own,) = made.glob("lib/python3*/site-packages")
-        # A wheel of Python code is an archive of what belongs there.
+        run(python, "-m", "venv", "--without-pip", str(release_dir))
+        (site_packages,) = release_dir.glob("lib/python3*/site-packages")
+        # A pure-Python wheel can be installed by extracting it into site-packages.
         with zipfile.ZipFile(io.BytesIO(data)) as archive:
-            archive.extractall(own)
+            archive.extractall(site_packages)
         libraries = run(python, "-c", "import sysconfig; print(sysconfig.get_path('purelib'))")
-        # `addsitedir` reads the .pth files there too.
-        (own / "libraries.pth").write_text(f"import site; site.addsitedir({libraries!a})\n")
-        (made / "complete").touch()
+        # `addsitedir` also processes the .pth files in the shared environment.
+        (site_packages / "libraries.pth").write_text(f"import site; site.addsitedir({libraries!a})\n")
+        (release_dir / "complete").touch()
 
     def _install_libraries(self, data: bytes, wheel: str, extras: str) -> None:
         path = self.folder / wheel
@@ -322,17 +328,17 @@ class Installation:
         return {"all": None, "none": ""}.get(text.lower(), text)
 
     def _delete_old(self, release: str) -> None:
-        """Delete releases that nothing runs from, but for the newest."""
+        """Delete the releases that are neither in use nor among the most recent ones."""
         used = {release, self.release(), self.proven.resolve().name}
         commands = list(_command_lines())
-        found = sorted(self._releases().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
-        for path in found[KEPT:]:
+        newest_first = sorted(self._releases().iterdir(), key=lambda path: path.stat().st_mtime, reverse=True)
+        for path in newest_first[KEPT:]:
             if path.name not in used and not any(os.fsencode(path) in line for line in commands):
                 shutil.rmtree(path, ignore_errors=True)
 
 
 def _write(path: Path, data: bytes) -> bool:
-    """A file that only this user can read, there as a whole or not at all. Returns whether it is different now."""
+    """Atomically write a file that only the current user can read. Return whether its content changed."""
     if path.exists() and path.read_bytes() == data:
         return False
     new = path.with_name(f"{path.name}.new")
@@ -351,7 +357,7 @@ def _command_lines() -> Iterator[bytes]:
 
 
 def main(stream: BinaryIO) -> None:
-    """Answer the request in a stream."""
+    """Handle the request in a stream and print the response."""
 
     def handle(files: Mapping[str, bytes], op: str, root: str, name: str, **fields: Any) -> dict[str, Any]:
         return dict(getattr(Installation(root, name), f"do_{op}")(files, **fields))

@@ -1,7 +1,8 @@
-"""Installs a Python for one node, without root, on a machine whose own is too old or lacks `venv`.
+"""Installs a private Python for one node, without root, if the machine's Python is too old or has no `venv`.
 
-It is sent over SSH with `node_service`; both must run on Python 3.10. The interpreter is conda-forge's. It is
-installed with py-rattler, the conda project's installer library, which pip fetches into a temporary directory.
+This module is sent over SSH with `node_service`, so both must run on Python 3.10. The interpreter comes from
+conda-forge. It is installed with py-rattler, the conda project's installer library, which pip downloads into a
+temporary directory.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from ringrift_cluster.fleet.node_service import (
     say,
 )
 
-#: The version with which the pins in constraints.txt are tested.
+#: The Python version with which the pins in constraints.txt are tested.
 VERSION = "3.11"
 INSTALLER = "py-rattler==0.30.0"
-#: The directory inside the node's directory, and the files in it that mark an unfinished and a finished installation.
+#: The interpreter's subdirectory, and the marker files of an unfinished and a finished installation.
 DIRECTORY, UNFINISHED, COMPLETE = "python", "unfinished", "complete"
 #: Free space for the interpreter, the installer and the downloads.
 REQUIRED_BYTES = 500 * 10**6
@@ -55,9 +56,9 @@ os._exit(0)
 
 
 def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
-    """Install the interpreter unless it is there. `files` may hold a wheel of pip. Raises ServiceFailed."""
+    """Install the interpreter unless it is already installed. `files` may contain a pip wheel. Raises ServiceFailed."""
     if sys.platform != "linux":
-        raise ServiceFailed(f"nodes run on Linux, and this machine has {sys.platform}")
+        raise ServiceFailed(f"nodes require Linux, but this machine runs {sys.platform}")
     folder = node_folder(root, name)
     prefix = folder / DIRECTORY
     with installation_lock(folder):
@@ -66,7 +67,7 @@ def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
         if (prefix / UNFINISHED).exists():
             shutil.rmtree(prefix)
         elif prefix.exists() and any(prefix.iterdir()):
-            raise ServiceFailed(f"{prefix} was not created by this command; move it away, or name it with --python")
+            raise ServiceFailed(f"{prefix} was not created by this command; move it away or specify it with --python")
         require_space(folder, REQUIRED_BYTES)
         prefix.mkdir(exist_ok=True)
         (prefix / UNFINISHED).touch()
@@ -74,8 +75,8 @@ def provide(files: Mapping[str, bytes], root: str, name: str) -> dict[str, Any]:
             _download(files, prefix)
         except ServiceFailed as error:
             raise ServiceFailed(
-                f"Python {VERSION} could not be installed; that needs access to PyPI and conda-forge. Alternatively "
-                f"install Python 3.11 or newer with venv yourself, and name it with --python: {error}"
+                f"cannot install Python {VERSION}, which requires access to PyPI and conda-forge. Alternatively, "
+                f"install Python 3.11 or newer with venv yourself and specify it with --python: {error}"
             ) from error
         (prefix / UNFINISHED).rename(prefix / COMPLETE)
     return {}
@@ -97,5 +98,5 @@ def _download(files: Mapping[str, bytes], prefix: Path) -> None:
 
 
 def main(stream: BinaryIO) -> None:
-    """Answer the request in a stream."""
+    """Handle the request in a stream and print the response."""
     answer_request(stream, lambda files, op, root, name: provide(files, root, name))

@@ -1,4 +1,4 @@
-"""Requests to `on_machine`, the program that installs nodes, over SSH."""
+"""Sends requests over SSH to `on_machine`, the remote program that installs nodes."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ from statemachine.settings import Machine
 if TYPE_CHECKING:
     import asyncssh
 
-#: torch alone may be gigabytes
+#: The `prepare` request has a long timeout, because torch alone can be several gigabytes.
 PREPARE_S = 3600.0
 ANSWER_S = 180.0
 NO_PYTHON = 97
-#: interpreters that are looked for, the newest first; `venv` has to be there too
+#: Interpreters to try, in order. An interpreter is used only if it has the `venv` module.
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11")
-#: what is being done is told for the first time after this long, and then as often
+#: Delay before the first progress message, and the interval between later messages.
 FIRST_TOLD_S, TOLD_S = 2.0, 10.0
 _CHECK = "import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))"
 _CHECK_BOOTSTRAP = "import sys; sys.exit(sys.version_info < (3, 10))"
-#: modules whose text is sent, in the order in which they are loaded
+#: Modules whose source code is sent to the machine, in the order in which they are loaded.
 _MODULES = (torch_builds, node_service, libraries, on_machine)
 _BOOTSTRAP_MODULES = (node_service, private_python)
 _LOAD = """
@@ -56,12 +56,12 @@ main = module.main
 _RUN = "import sys; f = sys.stdin.buffer; exec(compile(f.read(int(f.readline())), 'on_machine', 'exec')); main(f)"
 
 
-#: the directory on machines that has a directory for each node
+#: Default installation directory on a machine. Each node has a subdirectory in it.
 ROOT = "~/.ringrift-node"
 
 
-class MachineFailed(Exception):  # noqa: N818 - an answer
-    """What went wrong with a machine, in one sentence."""
+class MachineFailed(Exception):  # noqa: N818 - named after the outcome
+    """An operation on a remote machine failed."""
 
 
 class NoPython(MachineFailed):
@@ -70,20 +70,20 @@ class NoPython(MachineFailed):
 
 @dataclass(frozen=True)
 class Access:
-    """How the operator gets onto machines whose row does not say it."""
+    """The operator's SSH and installation options, which supplement a machine's inventory entry."""
 
-    #: where nodes are installed on them; empty: as the log has it, else in `ROOT`
+    #: Installation directory on the machines. Default: the directory in the inventory, or `ROOT`.
     root: str = ""
-    #: an interpreter, when the usual ones will not do
+    #: Python interpreter to use instead of the default candidates.
     python: str = ""
     key_file: Path | None = None
     known_hosts: Path | None = None
-    #: the operator's configuration of `ssh`
+    #: The operator's SSH configuration file.
     config: Path | None = None
 
 
 def target_of(machine: Machine, access: Access) -> SshTarget:
-    """Where to log in. What the machine does not say is as with `ssh`: user, port, keys, hosts to go through."""
+    """Return a machine's SSH target. An unspecified user, port, key or jump host has the same default as in `ssh`."""
     key_file = access.key_file or (Path(machine.key_file) if machine.key_file else None)
     return SshTarget(
         address=machine.address,
@@ -98,28 +98,31 @@ def target_of(machine: Machine, access: Access) -> SshTarget:
 
 
 def _places(machine: Machine, access: Access) -> list[SshTarget]:
-    """Where to log in, and where else when nobody answers there."""
+    """Return a machine's SSH targets: the primary address, then the fallback address if there is one."""
     target = target_of(machine, access)
     return [target, *([replace(target, address=machine.other_address)] if machine.other_address else [])]
 
 
 async def new_host_key(machine: Machine, access: Access) -> str:
-    """The key that a machine shows when none is known for it; else empty, also where no login can succeed."""
-    places = _places(machine, access) if machine.address else []
+    """Return the host key of a machine that is not trusted yet.
+
+    Return an empty string if a key is already known for the machine, or if no login can succeed.
+    """
+    targets = _places(machine, access) if machine.address else []
     try:
-        if all(map(is_known, places)):
+        if all(map(is_known, targets)):
             return ""
-    except ValueError:  # about the configuration, of which the login will tell
+    except ValueError:  # The SSH configuration is invalid; the login reports this later.
         return ""
-    for place in places:
+    for target in targets:
         with contextlib.suppress(HostUnreachable):
-            shown = await shown_host_key(place)
-            return "" if is_known(place) else shown
+            host_key = await shown_host_key(target)
+            return "" if is_known(target) else host_key
     return ""
 
 
 class Shell:
-    """One connection to a machine."""
+    """An SSH connection to a machine."""
 
     def __init__(
         self,
@@ -140,43 +143,49 @@ class Shell:
     async def open(
         cls, name: str, machine: Machine, access: Access, tell: Callable[[str], None] = lambda sentence: None
     ) -> Shell:
-        """Log in, at the second address when nobody answers at the first. Raises MachineFailed.
+        """Log in, using the fallback address if the primary address is unreachable. Raises MachineFailed.
 
-        `tell` is called now and then with what a request does that takes long.
+        `tell` is called periodically with the progress of slow requests.
         """
         if not machine.address:
-            raise MachineFailed("it has no address; import the hosts file, or name it as USER@ADDRESS")
+            raise MachineFailed("the machine has no address; import the hosts file or specify it as USER@ADDRESS")
         root = access.root or machine.folder or ROOT
-        places = _places(machine, access)
-        for place in places:
+        targets = _places(machine, access)
+        for target in targets:
             try:
-                return cls(await log_in(place), name, root, access.python, tell)
+                return cls(await log_in(target), name, root, access.python, tell)
             except UntrustedHost as error:
-                is_new = not isinstance(error, RevokedKey) and not is_known(place)
-                hint = ", then take its key with --accept-new" if is_new else ""
+                is_new = not isinstance(error, RevokedKey) and not is_known(target)
+                hint = ", then trust its host key with --accept-new" if is_new else ""
                 raise MachineFailed(f"{error}{hint}") from error
             except HostUnreachable as error:
-                if place is places[-1]:
+                if target is targets[-1]:
                     raise MachineFailed(str(error)) from error
-        raise AssertionError("there is at least one place")
+        raise AssertionError("a machine always has at least one SSH target")
 
     async def ask(self, op: str, files: Mapping[str, bytes] = {}, **fields: Any) -> Any:
-        """Send one request. Raises MachineFailed."""
+        """Send one request and return the response. Raises MachineFailed."""
         if self._python:
             command = _command([shlex.quote(self._python)], _CHECK)
-            advice = f"--python {self._python} is not Python 3.11 or newer with venv; name another, or omit the option"
+            advice = (
+                f"--python {self._python} is not Python 3.11 or newer with venv; specify another interpreter "
+                "or omit the option"
+            )
         else:
             prefix = f"{_shell_path(self._root)}/{_ascii_word(self._name)}/{private_python.DIRECTORY}"
             command = _command(PYTHONS, _CHECK, prefix)
-            advice = "it has no Python 3.11 or newer with venv; `ringrift-node fleet install` adds one, or use --python"
+            advice = (
+                "the machine has no Python 3.11 or newer with venv; run `ringrift-node fleet install` to add one, "
+                "or use --python"
+            )
         return await self._request(command, _MODULES, advice, op, files, fields)
 
     async def provide_python(self) -> None:
-        """Install an interpreter into the node's directory, which later requests use. Raises MachineFailed."""
+        """Install a private Python in the node's directory for later requests to use. Raises MachineFailed."""
         command = _command((*PYTHONS, "python3.10"), _CHECK_BOOTSTRAP)
         advice = (
-            "it has no Python 3.10 or newer; install Python 3.11 or newer there (without root: `uv python install "
-            "3.11`), and name it with --python"
+            "the machine has no Python 3.10 or newer; install Python 3.11 or newer on it (without root: "
+            "`uv python install 3.11`) and specify it with --python"
         )
         await self._request(command, _BOOTSTRAP_MODULES, advice, "prepare", _pip_wheel(), {})
 
@@ -189,41 +198,44 @@ class Shell:
         files: Mapping[str, bytes],
         fields: Mapping[str, Any],
     ) -> Any:
-        """Send modules and a request to the last of them. `without_python` is the message of NoPython."""
-        texts = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
-        program = _LOAD.format(texts=texts).encode()
+        """Load modules on the machine and pass a request to the last module.
+
+        Raises NoPython with the message `without_python` if the machine has no suitable interpreter.
+        """
+        sources = {module.__name__: Path(str(module.__file__)).read_text(encoding="utf-8") for module in modules}
+        program = _LOAD.format(texts=sources).encode()
         sizes = {name: len(data) for name, data in files.items()}
         request = {"op": op, "root": self._root, "name": self._name, "files": sizes, **fields}
-        sent = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
+        payload = b"%d\n%b%b\n" % (len(program), program, json.dumps(request).encode()) + b"".join(files.values())
         try:
             async with asyncio.timeout(PREPARE_S if op == "prepare" else ANSWER_S):
-                out, err, code = await self._run(command, sent)
+                out, err, code = await self._run(command, payload)
         except TimeoutError:
-            raise MachineFailed(f"it did not answer `{op}` in time") from None
+            raise MachineFailed(f"the `{op}` request timed out") from None
         except connection_errors() as error:
             raise MachineFailed(f"the connection was lost: {sentence_of(error)}") from error
-        _, found, said = out.rpartition(f"\n{node_service.MARK}")
+        _, marker, response_text = out.rpartition(f"\n{node_service.MARK}")
         if code == NO_PYTHON:
             raise NoPython(without_python)
-        if not found and code is None:
+        if not marker and code is None:
             raise MachineFailed("the connection was lost")
-        if not found:
-            last = err.strip().rpartition("\n")[2] or "its login printed nothing"
-            raise MachineFailed(f"`{op}` ended with {code}: {last}")
-        answer = json.loads(said)
-        if "error" in answer:
-            raise MachineFailed(str(answer["error"]))
-        return answer
+        if not marker:
+            last_line = err.strip().rpartition("\n")[2] or "no error output"
+            raise MachineFailed(f"the `{op}` request exited with code {code}: {last_line}")
+        response = json.loads(response_text)
+        if "error" in response:
+            raise MachineFailed(str(response["error"]))
+        return response
 
-    async def _run(self, command: str, sent: bytes) -> tuple[str, str, int | None]:
-        """What the program on the machine prints, and its exit code."""
+    async def _run(self, command: str, payload: bytes) -> tuple[str, str, int | None]:
+        """Run a remote command and return its standard output, standard error and exit code."""
         process = await self._connection.create_process(command, encoding=None, request_pty=False)
-        #: what it does at this moment
+        #: The most recent progress message.
         latest = ""
 
         async def send() -> None:
-            with contextlib.suppress(OSError):  # it may end without reading everything
-                process.stdin.write(sent)
+            with contextlib.suppress(OSError):  # The command may exit before it has read all input.
+                process.stdin.write(payload)
                 await process.stdin.drain()
                 process.stdin.write_eof()
 
@@ -239,20 +251,20 @@ class Shell:
             return "".join(lines)
 
         async def tell() -> None:
-            began, pause = time.monotonic(), FIRST_TOLD_S
+            started_at, pause = time.monotonic(), FIRST_TOLD_S
             while True:
                 await asyncio.sleep(pause)
                 if latest:
-                    self._tell(f"{latest[:100]} ({time.monotonic() - began:.0f} s)")
+                    self._tell(f"{latest[:100]} ({time.monotonic() - started_at:.0f} s)")
                     pause = TOLD_S
 
-        telling = asyncio.create_task(tell())
+        progress_task = asyncio.create_task(tell())
         try:
             out, err, _ = await asyncio.gather(listen(), process.stderr.read(), send())
             await process.wait_closed()
         finally:
-            telling.cancel()
-            # Not waited for: after Ctrl-C the program there may go on waiting for another one.
+            progress_task.cancel()
+            # Do not wait for the remote program: after Ctrl-C, it may still be waiting for another installation.
             process.close()
         return out, err.decode("utf-8", "replace"), process.exit_status
 
@@ -262,9 +274,9 @@ class Shell:
 
 
 def _command(pythons: Sequence[str], check: str, private_prefix: str = "") -> str:
-    """Return a command for any login shell that runs the program with the first interpreter that passes a check.
+    """Return a command, valid in any login shell, that runs the remote program with the first Python to pass `check`.
 
-    `pythons` and `private_prefix`, the directory of the node's own interpreter, are quoted for `sh`.
+    `pythons` and `private_prefix`, the directory of the node's private interpreter, must already be quoted for `sh`.
     """
     script = f"set -- {' '.join(pythons)}; "
     if private_prefix:
@@ -285,7 +297,7 @@ def _shell_path(path: str) -> str:
 
 
 def _ascii_word(text: str) -> str:
-    """Quote a text for `sh` in printable ASCII, so that it arrives as UTF-8 whatever the locale of the login."""
+    """Quote text for `sh` using only printable ASCII, so that it arrives as UTF-8 in any remote locale."""
     if text.isascii() and text.isprintable():
         return shlex.quote(text)
     escapes = "".join(f"\\{byte:03o}" for byte in text.encode(errors="surrogateescape"))
@@ -293,7 +305,7 @@ def _ascii_word(text: str) -> str:
 
 
 def _pip_wheel() -> dict[str, bytes]:
-    """Return the wheel of pip that this interpreter uses for new environments, by file name; empty without one."""
+    """Return this interpreter's bundled pip wheel as {file name: content}, or an empty dictionary if it has none."""
     bundled = Path(sysconfig.get_path("stdlib"), "ensurepip", "_bundled")
     for directory in (bundled, Path(sysconfig.get_config_var("WHEEL_PKG_DIR") or bundled)):
         for path in directory.glob("pip-*.whl"):

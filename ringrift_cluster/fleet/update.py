@@ -1,4 +1,4 @@
-"""Brings a release to all nodes, and each back to its last one where the new one does not work."""
+"""Deploys a release to all nodes, and rolls a node back to its previous release if the new one fails."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ T = TypeVar("T")
 
 class UpdateOutcome(StrEnum):
     UPDATED = "updated"
-    #: it had the release, and did not run, or not with its settings
+    #: The node already had the release, but was stopped or needed a restart to apply its settings.
     STARTED = "started"
-    #: the release is there, and runs after the node's next restart
+    #: The release is installed and takes effect at the node's next restart.
     INSTALLED = "installed"
-    #: it runs the release already, and is ready
+    #: The node already runs the release and is ready.
     UNCHANGED = "unchanged"
     SKIPPED = "skipped"
-    #: the release could not be installed; the node goes on with its last one
+    #: The release could not be installed, and the node keeps running its previous release.
     FAILED = "failed"
-    #: the release did not work, and the node runs its last one again
+    #: The release failed, and the node is running its previous release again.
     ROLLED_BACK = "rolled back"
-    #: neither does, or the node does not run
+    #: The node is not running, or works with neither the new nor the previous release.
     DOWN = "down"
 
 
-#: outcomes after which the release is kept from voters
+#: If any machine has one of these outcomes, the remaining voters are not restarted with the release.
 BAD_RELEASE = frozenset({UpdateOutcome.ROLLED_BACK, UpdateOutcome.DOWN})
 GOOD = frozenset(
     {
@@ -48,7 +48,7 @@ GOOD = frozenset(
 
 
 class RestartState(Enum):
-    """How a node waits for its restart into the release."""
+    """Whether a node that still has to be restarted with the new release is currently running."""
 
     DOWN = auto()
     RUNS = auto()
@@ -56,7 +56,7 @@ class RestartState(Enum):
 
 @dataclass(frozen=True)
 class Update:
-    """What became of one machine."""
+    """The result of updating one machine."""
 
     name: str
     outcome: UpdateOutcome
@@ -64,101 +64,120 @@ class Update:
 
 
 class UpdatedCluster(Protocol):
-    """What an update has to know of the cluster. Raises MachineFailed when it does not answer for long."""
+    """The cluster queries that an update uses. They raise MachineFailed if the cluster stays unreachable."""
 
     async def voter_states(self) -> Mapping[str, str]:
-        """The state of each voter, by its node."""
+        """Return the state of each voter, by node ID."""
         ...
 
     async def release_of(self, node: str) -> str:
-        """The release that a node joined with; empty while it is not alive."""
+        """Return the release with which a node joined, or an empty string if the node is not alive."""
         ...
 
 
 @dataclass(frozen=True)
 class Updater:
-    """One update of many machines."""
+    """Performs one rolling update of a set of machines."""
 
     wheel: Wheel
-    #: machine to the id of its node
+    #: Node ID of each machine.
     nodes: Mapping[str, str]
     cluster: UpdatedCluster
-    #: a connection to a machine. Raises MachineFailed
+    #: Opens a connection to a machine. Raises MachineFailed.
     connect: Callable[[str], Awaitable[Asks]]
-    #: by machine, contents of the files that settings of its node name, by the setting
+    #: Contents of the files that the node settings refer to, by machine and then by setting name.
     files: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
     restart: bool = True
     max_parallel: int = 10
     ready_s: float = READY_S
-    #: called with each result as it comes
+    #: Called with each machine's result as soon as it is known.
     tell: Callable[[Update], None] = lambda update: None
 
     async def run(self, order: Rollout) -> list[Update]:
-        """Install everywhere, restart followers in parallel, then voters one at a time."""
+        """Install the release everywhere, restart the followers in parallel, then restart the voters one by one."""
         slots = asyncio.Semaphore(self.max_parallel)
 
         async def in_turn(step: Callable[[str], Awaitable[T]], name: str) -> T:
             async with slots:
                 return await step(name)
 
-        done = [self._told(Update(name, UpdateOutcome.SKIPPED, why)) for name, why in order.skipped.items()]
+        results = [self._told(Update(name, UpdateOutcome.SKIPPED, reason)) for name, reason in order.skipped.items()]
         names = (*order.followers, *order.voters)
-        early = dict(zip(names, await asyncio.gather(*(in_turn(self._install, name) for name in names)), strict=True))
-        done += [update for update in early.values() if isinstance(update, Update)]
-        # Voters that do not run are missed already, and without a majority no other node gets ready.
-        for waiting in (
-            [name for name in order.voters if early[name] is RestartState.DOWN],
-            [name for name in order.followers if isinstance(early[name], RestartState)],
+        install_results = dict(
+            zip(names, await asyncio.gather(*(in_turn(self._install, name) for name in names)), strict=True)
+        )
+        results += [update for update in install_results.values() if isinstance(update, Update)]
+        # Start the stopped voters first: doing so cannot cost the majority, without which no node becomes ready.
+        for batch in (
+            [name for name in order.voters if install_results[name] is RestartState.DOWN],
+            [name for name in order.followers if isinstance(install_results[name], RestartState)],
         ):
-            done += await asyncio.gather(*(in_turn(self._restart, name) for name in waiting))
-        for voter in (name for name in order.voters if early[name] is RestartState.RUNS):
-            bad = next((update for update in done if update.outcome in BAD_RELEASE), None)
-            if bad is not None:
-                done.append(
-                    self._told(Update(voter, UpdateOutcome.SKIPPED, f"the release does not work on {bad.name}"))
+            results += await asyncio.gather(*(in_turn(self._restart, name) for name in batch))
+        for voter in (name for name in order.voters if install_results[name] is RestartState.RUNS):
+            failure = next((update for update in results if update.outcome in BAD_RELEASE), None)
+            if failure is not None:
+                results.append(
+                    self._told(Update(voter, UpdateOutcome.SKIPPED, f"the release failed on {failure.name}"))
                 )
-            elif why := await self._wait_for_majority(voter):
-                done.append(self._told(Update(voter, UpdateOutcome.FAILED, f"it was not restarted: {why}")))
+            elif reason := await self._wait_for_majority(voter):
+                results.append(
+                    self._told(Update(voter, UpdateOutcome.FAILED, f"the voter was not restarted: {reason}"))
+                )
             else:
-                done.append(await self._restart(voter))
-        return done
+                results.append(await self._restart(voter))
+        return results
 
     def _told(self, update: Update) -> Update:
         self.tell(update)
         return update
 
     async def _install(self, name: str) -> Update | RestartState:
-        """Install the release beside the present one, and say how the node waits for it unless that is all."""
+        """Install the release next to the current one.
+
+        Return the final result, or the node's `RestartState` if it still has to be restarted.
+        """
         wheel = self.wheel
         try:
             shell = await self.connect(name)
             try:
-                # Repeated, it does what an update that was interrupted has left.
+                # `prepare` is idempotent, so it also completes an interrupted update.
                 files = {wheel.filename: wheel.data, **self.files.get(name, {})}
                 settings: dict[str, Any] = {"settings": {}} if len(files) > 1 else {}
                 await shell.ask("prepare", files, wheel=wheel.filename, release=wheel.release, **settings)
-                said = await shell.ask("ready")
-                if said["release"] != wheel.release and not self.restart:
+                status = await shell.ask("ready")
+                if status["release"] != wheel.release and not self.restart:
                     await shell.ask("switch", release=wheel.release, restart=False)
-                    when = "after its next restart" if said["answers"] else "when it is started; it does not run"
+                    when = (
+                        "after its next restart"
+                        if status["answers"]
+                        else "when the node is started (it is not running)"
+                    )
                     return self._told(Update(name, UpdateOutcome.INSTALLED, f"{wheel.version} {when}"))
-                if said["ready"] and self._needs_no_restart(said):
+                if status["ready"] and self._needs_no_restart(status):
                     return self._told(Update(name, UpdateOutcome.UNCHANGED, wheel.version))
                 if not self.restart:
-                    why = f"it has {wheel.version} and is not ready: {said['reason']}; --restart starts it"
-                    return self._told(Update(name, UpdateOutcome.DOWN, why))
-                return RestartState.RUNS if said["answers"] else RestartState.DOWN
+                    detail = (
+                        f"the node has {wheel.version} but is not ready: {status['reason']}; "
+                        "pass --restart to restart it"
+                    )
+                    return self._told(Update(name, UpdateOutcome.DOWN, detail))
+                return RestartState.RUNS if status["answers"] else RestartState.DOWN
             finally:
                 await shell.close()
         except MachineFailed as error:
             return self._told(Update(name, UpdateOutcome.FAILED, str(error)))
 
-    def _needs_no_restart(self, said: Mapping[str, Any]) -> bool:
-        """Whether a node that said so of itself runs the release, and with its settings."""
-        return said["answers"] and said["release"] == self.wheel.release and not (self.restart and said["changed"])
+    def _needs_no_restart(self, status: Mapping[str, Any]) -> bool:
+        """Check whether a node's readiness status shows that it runs the new release with its current settings."""
+        return (
+            status["answers"] and status["release"] == self.wheel.release and not (self.restart and status["changed"])
+        )
 
     async def _gets_ready(self, shell: Asks) -> bool:
-        """Whether a node with the release becomes ready by itself, such as one that missed the voters."""
+        """Check whether a node that already runs the release becomes ready without a restart.
+
+        For example, the node may only have been waiting for the voters.
+        """
         if not self._needs_no_restart(await shell.ask("ready")):
             return False
         try:
@@ -168,65 +187,65 @@ class Updater:
         return True
 
     async def _wait_for_majority(self, voter: str) -> str:
-        """Wait until the other voters can do without this one; returns why that did not come about."""
+        """Wait until a voter can be restarted safely. Return an empty string, or the obstacle after a timeout."""
         deadline = time.monotonic() + self.ready_s
         while True:
             try:
-                why = why_not_restart(self.nodes[voter], await self.cluster.voter_states())
+                obstacle = why_not_restart(self.nodes[voter], await self.cluster.voter_states())
             except MachineFailed as error:
-                why = str(error)
-            if not why or time.monotonic() > deadline:
-                return why
+                obstacle = str(error)
+            if not obstacle or time.monotonic() > deadline:
+                return obstacle
             await asyncio.sleep(LOOK_S)
 
     async def _restart(self, name: str) -> Update:
-        """Restart a node into the release, and back into its last one when it does not become ready."""
-        wanted = self.wheel.release
+        """Restart a node with the new release, and roll it back if it does not become ready."""
+        new_release = self.wheel.release
         try:
             shell = await self.connect(name)
         except MachineFailed as error:
             return self._told(Update(name, UpdateOutcome.FAILED, str(error)))
         try:
-            before = ""
+            previous_release = ""
             try:
                 if await self._gets_ready(shell):
                     return self._told(Update(name, UpdateOutcome.UNCHANGED, self.wheel.version))
-                before = (await shell.ask("switch", release=wanted, restart=True))["before"]
+                previous_release = (await shell.ask("switch", release=new_release, restart=True))["before"]
                 await self._verify(name, shell, self.wheel.version)
             except MachineFailed as error:
-                return self._told(await self._roll_back(name, shell, before, error))
-            if before == wanted:
+                return self._told(await self._roll_back(name, shell, previous_release, error))
+            if previous_release == new_release:
                 return self._told(Update(name, UpdateOutcome.STARTED, f"again, with {self.wheel.version}"))
             return self._told(Update(name, UpdateOutcome.UPDATED, f"to {self.wheel.version}"))
         finally:
             await shell.close()
 
     async def _verify(self, name: str, shell: Asks, version: str) -> None:
-        """Wait until the node is ready, and the cluster has it alive with this release. Raises MachineFailed."""
+        """Wait until the node is ready and the cluster sees it alive with the new release. Raises MachineFailed."""
         await wait_ready(shell, self.ready_s)
         node = self.nodes[name]
         deadline = time.monotonic() + self.ready_s
-        while (seen := await self.cluster.release_of(node)) != version or not await self._is_current(node):
+        while (reported := await self.cluster.release_of(node)) != version or not await self._is_current(node):
             if time.monotonic() > deadline:
-                raise MachineFailed(f"the cluster has {node} with release {seen or 'none'} instead of {version}")
+                raise MachineFailed(f"the cluster reports release {reported or 'none'} for {node}, expected {version}")
             await asyncio.sleep(LOOK_S)
 
     async def _is_current(self, node: str) -> bool:
-        """Whether a node, when it votes, has what is committed."""
+        """Check whether a voter has all committed entries. Return True for a node that is not a voter."""
         return (await self.cluster.voter_states()).get(node, CURRENT) == CURRENT
 
     async def _roll_back(self, name: str, shell: Asks, before: str, error: MachineFailed) -> Update:
         if before in ("", self.wheel.release):
-            return Update(name, UpdateOutcome.DOWN, f"{error}; there is no release to go back to")
+            return Update(name, UpdateOutcome.DOWN, f"{error}; there is no previous release to roll back to")
         try:
             await shell.ask("switch", release=before, restart=True)
             await wait_ready(shell, self.ready_s)
-        except MachineFailed as second:
-            return Update(name, UpdateOutcome.DOWN, f"{error}; back with {before}: {second}")
+        except MachineFailed as rollback_error:
+            return Update(name, UpdateOutcome.DOWN, f"{error}; the rollback to {before} also failed: {rollback_error}")
         return Update(name, UpdateOutcome.ROLLED_BACK, f"to {before}: {error}")
 
 
 def counts(updates: list[Update]) -> dict[str, Any]:
-    """Machines by outcome."""
-    found = {outcome: sum(update.outcome is outcome for update in updates) for outcome in UpdateOutcome}
-    return {outcome.value: count for outcome, count in found.items() if count}
+    """Return the number of machines with each outcome."""
+    totals = {outcome: sum(update.outcome is outcome for update in updates) for outcome in UpdateOutcome}
+    return {outcome.value: count for outcome, count in totals.items() if count}

@@ -1,4 +1,4 @@
-"""Decides how a release gets to all nodes: who is left out, in which order, and when a voter may be restarted."""
+"""Plans a rolling update: which machines are skipped, the order of the others, and when a voter may restart."""
 
 from __future__ import annotations
 
@@ -8,66 +8,67 @@ from dataclasses import dataclass, field
 from ringrift_cluster.fleet.inventory import is_coordinator, is_ready
 from ringrift_cluster.protocol.fleet import Fleet, MachineView
 
-#: states of a voter in which it has what is committed
+#: The state of a voter that has all committed entries.
 CURRENT = "voter"
 
 
 @dataclass(frozen=True)
 class Rollout:
-    """Followers are updated in parallel, then voters one at a time, in this order."""
+    """The order of a rolling update: the followers in parallel, then the voters one at a time as listed."""
 
     followers: tuple[str, ...]
     voters: tuple[str, ...]
-    #: machine to the reason why it is left out
+    #: Machines that are skipped, with the reason for each.
     skipped: Mapping[str, str] = field(default_factory=dict)
 
 
 def plan(fleet: Fleet, leader: str | None, only: Collection[str] = (), skip: Collection[str] = ()) -> Rollout:
-    """The leader is the last, so that it hands over once."""
+    """Plan a rolling update. The leader is updated last, so that leadership changes only once."""
     reasons = {view.name: _reason(view, only, skip) for view in fleet.machines}
     chosen = [view for view in fleet.machines if not reasons[view.name]]
     voters = sorted((view for view in chosen if view.votes), key=lambda view: (view.node_id == leader, view.name))
-    unknown = dict.fromkeys(fleet.unknown, "no machine is known for it; import the hosts file, or install it")
-    left_out = {name: why for name, why in {**reasons, **unknown}.items() if why and (not only or name in only)}
+    unknown = dict.fromkeys(fleet.unknown, "no inventory entry; import the hosts file or run `fleet install`")
+    skipped = {name: reason for name, reason in {**reasons, **unknown}.items() if reason and (not only or name in only)}
     return Rollout(
         followers=tuple(view.name for view in chosen if not view.votes),
         voters=tuple(view.name for view in voters),
-        skipped=left_out,
+        skipped=skipped,
     )
 
 
 def _reason(view: MachineView, only: Collection[str], skip: Collection[str]) -> str:
     machine = view.machine
     if only and view.name not in only:
-        return "not chosen"
+        return "not selected by --only"
     if view.name in skip:
-        return "left out by --skip"
+        return "excluded by --skip"
     if is_coordinator(machine):
-        return "it is a coordinator"
+        return "the machine is a coordinator"
     if not is_ready(machine):
-        return f"its status is {machine.status}"
+        return f"the machine's status is {machine.status}"
     if not machine.takes_part:
-        return "no node is expected there"
+        return "the machine is not expected to run a node"
     if not machine.address:
-        return "it has no address"
+        return "the machine has no address"
     if machine.rented is not None and machine.rented.ending:
-        return "it is being given back"
+        return "the machine is being terminated"
     return ""
 
 
 def unknown_names(fleet: Fleet, names: Collection[str]) -> list[str]:
-    """Names that are of no machine."""
+    """Return the names that do not match any machine in the inventory."""
     return sorted(set(names) - {view.name for view in fleet.machines})
 
 
 def why_not_restart(voter: str, states: Mapping[str, str]) -> str:
-    """Why a voter must not be restarted now; empty when the others keep a majority. `states` has every voter's.
+    """Return the reason why a voter must not be restarted now, or an empty string if the others keep a majority.
 
-    One or two voters cannot: there the other one has to be up, and writes wait for the restart.
+    `states` has the state of every voter. With only one or two voters, the majority is always lost. The restart is then
+    allowed if every other voter is up to date, and writes wait until the restart has finished.
     """
     others = sum(state == CURRENT for name, state in states.items() if name != voter)
     majority = len(states) // 2 + 1
     needed = majority if len(states) > 2 else len(states) - 1
     if others >= needed:
         return ""
-    return f"only {others} of the other {len(states) - 1} voters are up to date; without {needed} nothing is committed"
+    return f"other voters that are up to date: {others} of {len(states) - 1}; the cluster needs {needed} to commit"

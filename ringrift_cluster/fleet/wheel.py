@@ -1,4 +1,4 @@
-"""Wheels of this package: of the code that runs here, of a commit, or from a file."""
+"""Obtains a wheel of this package from the running code, a Git commit or a wheel file."""
 
 from __future__ import annotations
 
@@ -26,52 +26,52 @@ _NAME = re.compile(r"ringrift_cluster-([^-]+)-py3-none-any\.whl")
 _VERSION = re.compile(r'^__version__ = "([^"]+)"$', re.MULTILINE)
 
 
-class NoWheel(Exception):  # noqa: N818 - an answer
-    """Why there is no wheel, in one sentence."""
+class NoWheel(Exception):  # noqa: N818 - named after the outcome
+    """A wheel could not be found or built."""
 
 
 @dataclass(frozen=True)
 class Wheel:
-    """A release, ready to be installed."""
+    """A wheel file that contains a release."""
 
     filename: str
     data: bytes
 
     @property
     def version(self) -> str:
-        """As the nodes that run it say it."""
-        found = _NAME.fullmatch(self.filename)
-        return found[1] if found else ""
+        """The version that nodes report when they run this wheel."""
+        match = _NAME.fullmatch(self.filename)
+        return match[1] if match else ""
 
     @property
     def release(self) -> str:
-        """Its id: two wheels of one version are two releases."""
+        """The release ID. It includes a content hash, so different wheels of one version have different IDs."""
         return f"{self.version}-{hashlib.sha256(self.data).hexdigest()[:8]}"
 
 
-def find(what: str) -> Wheel:
-    """The wheel of a file or of a commit; of the code that runs here when nothing is named. Raises NoWheel."""
-    path = Path(what).expanduser()
-    if not what:
+def find(source: str) -> Wheel:
+    """Return the wheel for a file path or a commit, or for the running code if `source` is empty. Raises NoWheel."""
+    path = Path(source).expanduser()
+    if not source:
         return of_this_code()
-    if what.endswith(".whl") or path.is_file():
+    if source.endswith(".whl") or path.is_file():
         if not _NAME.fullmatch(path.name):
             raise NoWheel(
-                f"{path.name} is no wheel of {PROJECT}; they are called ringrift_cluster-VERSION-py3-none-any.whl"
+                f"{path.name} is not a {PROJECT} wheel; expected the name ringrift_cluster-VERSION-py3-none-any.whl"
             )
         try:
             return Wheel(path.name, path.read_bytes())
         except OSError as error:
-            raise NoWheel(f"{path} cannot be read: {error.strerror}") from error
-    return of_commit(what, Path.cwd())
+            raise NoWheel(f"cannot read {path}: {error.strerror}") from error
+    return of_commit(source, Path.cwd())
 
 
 def of_this_code(version: str = ringrift_cluster.__version__) -> Wheel:
-    """Pack the packages of this process. What they need is as it was when they were installed here."""
+    """Build a wheel from the running code. Its dependency list comes from the installed package metadata."""
     try:
-        told = importlib.metadata.distribution(PROJECT)
+        distribution = importlib.metadata.distribution(PROJECT)
     except importlib.metadata.PackageNotFoundError:
-        raise NoWheel(f"{PROJECT} is not installed here; name a wheel, or a commit of its repository") from None
+        raise NoWheel(f"{PROJECT} is not installed here; specify a wheel or a commit of its repository") from None
     files: dict[str, bytes] = {}
     for package in (ringrift_cluster, executors, statemachine):
         folder = Path(str(package.__file__)).parent
@@ -81,51 +81,56 @@ def of_this_code(version: str = ringrift_cluster.__version__) -> Wheel:
     init = "ringrift_cluster/__init__.py"
     files[init] = _stamped(files[init].decode(), version).encode()
     info = f"ringrift_cluster-{version}.dist-info"
-    metadata = re.sub(r"(?m)^Version: .*$", f"Version: {version}", told.read_text("METADATA") or "", count=1)
+    metadata = re.sub(r"(?m)^Version: .*$", f"Version: {version}", distribution.read_text("METADATA") or "", count=1)
     files[f"{info}/METADATA"] = re.sub(r"(?m)^License-File: .*\n", "", metadata).encode()
-    files[f"{info}/entry_points.txt"] = (told.read_text("entry_points.txt") or "").encode()
+    files[f"{info}/entry_points.txt"] = (distribution.read_text("entry_points.txt") or "").encode()
     files[f"{info}/WHEEL"] = b"Wheel-Version: 1.0\nGenerator: ringrift-node\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
     digests = {
         name: urlsafe_b64encode(hashlib.sha256(data).digest()).decode().rstrip("=") for name, data in files.items()
     }
     record = [f"{name},sha256={digests[name]},{len(data)}\n" for name, data in files.items()]
     files[f"{info}/RECORD"] = "".join([*record, f"{info}/RECORD,,\n"]).encode()
-    packed = io.BytesIO()
-    with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
+    buffer = io.BytesIO()
+    with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, data in files.items():
-            # With a fixed time the same code is the same release.
+            # Use a fixed timestamp, so that the same code always has the same release ID.
             archive.writestr(zipfile.ZipInfo(name, (2020, 1, 1, 0, 0, 0)), data, zipfile.ZIP_DEFLATED)
-    return Wheel(f"ringrift_cluster-{version}-py3-none-any.whl", packed.getvalue())
+    return Wheel(f"ringrift_cluster-{version}-py3-none-any.whl", buffer.getvalue())
 
 
 def of_commit(ref: str, checkout: Path) -> Wheel:
-    """Build a commit of a checkout. Its version ends in the commit, as in `0.2.0+g1a2b3c4`. Raises NoWheel."""
-    wanted = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
+    """Build a wheel from a Git commit, with a version such as `0.2.0+g1a2b3c4`. Raises NoWheel."""
+    arguments = ("rev-parse", "--verify", "--short=7", "--end-of-options", f"{ref}^{{commit}}")
     try:
-        commit = _run("git", "-C", str(checkout), *wanted)
+        commit = _run("git", "-C", str(checkout), *arguments)
     except NoWheel:
-        raise NoWheel(f"{ref!r} is neither a wheel nor a commit of the checkout in {checkout}") from None
-    top = _run("git", "-C", str(checkout), "rev-parse", "--show-toplevel").decode().strip()
-    short = commit.decode().strip()
-    tree = _run("git", "-C", top, "archive", "--format=tar", short)
+        raise NoWheel(f"{ref!r} is neither a wheel nor a commit of the repository in {checkout}") from None
+    repo_root = _run("git", "-C", str(checkout), "rev-parse", "--show-toplevel").decode().strip()
+    short_hash = commit.decode().strip()
+    tree = _run("git", "-C", repo_root, "archive", "--format=tar", short_hash)
     with tempfile.TemporaryDirectory() as folder:
         _extract_files(tree, Path(folder))
         init = Path(folder) / "ringrift_cluster" / "__init__.py"
         if not init.exists():
-            raise NoWheel(f"{top} is no checkout of {PROJECT}; run this in one, or name a wheel")
+            raise NoWheel(
+                f"{repo_root} is not a checkout of {PROJECT}; run this command in a checkout or specify a wheel"
+            )
         pins = Path(folder, "constraints.txt")
         if pins.exists():
             shutil.copyfile(pins, Path(folder, PINS_FILE))
         text = init.read_text(encoding="utf-8")
-        found = _VERSION.search(text)
-        init.write_text(_stamped(text, f"{found[1] if found else '0'}+g{short}"), encoding="utf-8")
+        match = _VERSION.search(text)
+        init.write_text(_stamped(text, f"{match[1] if match else '0'}+g{short_hash}"), encoding="utf-8")
         _run(sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--wheel-dir", folder, folder)
         (path,) = Path(folder).glob("*.whl")
         return Wheel(path.name, path.read_bytes())
 
 
 def _extract_files(tar: bytes, folder: Path) -> None:
-    """Extract the regular files of an archive that lie inside it. Python before 3.11.4 has no extraction filters."""
+    """Extract an archive's regular files, skipping paths outside `folder`.
+
+    Python before 3.11.4 has no extraction filters.
+    """
     with tarfile.open(fileobj=io.BytesIO(tar)) as archive:
         for member in archive:
             path = (folder / member.name).resolve()
@@ -140,10 +145,10 @@ def _stamped(text: str, version: str) -> str:
 
 def _run(*command: str) -> bytes:
     try:
-        done = subprocess.run(command, capture_output=True, check=False, stdin=subprocess.DEVNULL)
+        result = subprocess.run(command, capture_output=True, check=False, stdin=subprocess.DEVNULL)
     except OSError as error:
-        raise NoWheel(f"{command[0]} cannot be run: {error.strerror}") from error
-    if done.returncode:
-        last = done.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-        raise NoWheel(f"`{' '.join(command[:4])} ...` failed: {last}")
-    return done.stdout
+        raise NoWheel(f"cannot run {command[0]}: {error.strerror}") from error
+    if result.returncode:
+        last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
+        raise NoWheel(f"`{' '.join(command[:4])} ...` failed: {last_line}")
+    return result.stdout

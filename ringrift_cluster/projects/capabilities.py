@@ -1,4 +1,4 @@
-"""What the programs of a project can do and how fast they are: they are tried, whatever its file says."""
+"""Runs a project's commands to determine their actual capabilities and speed, regardless of `ringrift.toml`."""
 
 from __future__ import annotations
 
@@ -21,38 +21,39 @@ from ringrift_cluster.projects.stage_trials import StageResult, TrialObserver, f
 from statemachine.evaluation.samples import sample_of
 from statemachine.settings.game_configs import GameConfig
 
-#: a player that no program knows: one that plays it takes any word for a player
+#: A nonexistent player name. An evaluation command that accepts it does not validate player names.
 NOBODY = "nobody-has-this-name"
-#: a run shows the speed of a program when it is so much longer than the smallest one; longer ones are not repeated
+#: A speed measurement stops when a run takes `ENOUGH_S` longer than the smallest run, or after `LONG_S` in total.
 ENOUGH_S, LONG_S = 3.0, 30.0
-#: games of one run
+#: Maximum number of games in one trial run.
 MOST_GAMES = 5_000
-#: standard errors between what equal players took and what their seats are worth, before the seats are not believed
+#: The declared seats are distrusted if a match of identical players deviates from the expected score by more than this
+#: many standard errors.
 UNLIKELY = 3.5
 
 
 class Abilities(Struct, frozen=True):
-    """What was found."""
+    """The capabilities and speeds that the trial runs found."""
 
-    #: stages that worked once, with which the loop could not go on
+    #: Stages that passed their first trial but failed with the trained model, which would block the pipeline.
     failed: tuple[StageResult, ...] = ()
-    #: by stage
+    #: Measured speed of each stage.
     speeds: dict[str, ProgramSpeed] = {}
     baselines: tuple[str, ...] = ()
-    #: whether the results fit the seats that the template names
+    #: Whether the match results are consistent with the seats that the job template declares.
     seats_fit: bool = True
-    #: games that a selfplay job plays, whatever number it is given; 0: as many as it is told to
+    #: Number of games that a self-play job always plays, or 0 if the job plays the requested number.
     fixed_games: int = 0
-    #: sentences for people
+    #: Notes for the user.
     notes: tuple[str, ...] = ()
 
 
 class _RunError(Exception):
-    """Why a program did not do what it was to do."""
+    """A trial run failed."""
 
 
 class AbilityTrials:
-    """Tries the programs of a project on the files that its first trials made."""
+    """Runs further trials of a project's commands, using the files that the first trials produced."""
 
     def __init__(
         self,
@@ -74,22 +75,22 @@ class AbilityTrials:
         self._runs = 0
 
     def find(self, baselines: Sequence[str]) -> Abilities:
-        """What the programs can do; these baselines are tried."""
+        """Run the trials, including a match against each of the given baselines, and return the findings."""
         with ThreadPoolExecutor(2 if usable_cores() > 1 else 1) as pool:
-            playing, matches = pool.submit(self._playing), pool.submit(self._matches, baselines)
-            found, more = playing.result(), matches.result()
+            selfplay_future, match_future = pool.submit(self._playing), pool.submit(self._matches, baselines)
+            selfplay_findings, match_findings = selfplay_future.result(), match_future.result()
         return replace(
-            more,
-            failed=found.failed + more.failed,
-            speeds=found.speeds | more.speeds,
-            fixed_games=found.fixed_games,
-            notes=found.notes + more.notes,
+            match_findings,
+            failed=selfplay_findings.failed + match_findings.failed,
+            speeds=selfplay_findings.speeds | match_findings.speeds,
+            fixed_games=selfplay_findings.fixed_games,
+            notes=selfplay_findings.notes + match_findings.notes,
         )
 
     def _playing(self) -> Abilities:
-        """How fast selfplay and training are, and whether the model of a training plays."""
-        small, made = self._small["selfplay"], {**self._made, "initial": self._made["training"]}
-        few = small.counts["games"]
+        """Measure the speed of self-play and training, and check that self-play works with the trained model."""
+        first_result, outputs = self._small["selfplay"], {**self._made, "initial": self._made["training"]}
+        first_games = first_result.counts["games"]
 
         fixed = 0
 
@@ -97,100 +98,111 @@ class AbilityTrials:
             nonlocal fixed
             stage = self._stage("selfplay")
             report, out = self._run(
-                stage, {"games": str(games)}, inputs_of(stage, self._project, made), f"{games} games"
+                stage, {"games": str(games)}, inputs_of(stage, self._project, outputs), f"{games} games"
             )
-            made["selfplay"] = file_of(stage, report, out)
+            outputs["selfplay"] = file_of(stage, report, out)
             played = report.counts["games"]
-            fixed = played if few == played < games else 0
+            fixed = played if first_games == played < games else 0
             return played, report.seconds
 
         try:
-            speed, games = measure(play, few, small.seconds)
+            speed, games = measure(play, first_games, first_result.seconds)
         except _RunError as error:
             return self._failed("selfplay", error)
-        notes = [f"selfplay plays {fixed} games, whatever number it is given"] if fixed else []
+        notes = [f"self-play ignores the requested number of games and always plays {fixed}"] if fixed else []
         if self._plays_the_same():
             notes.append(
-                "selfplay makes the same file in each job, which teaches nothing new: give its command {seed}, which "
-                "differs from job to job, and have the program play by it"
+                "self-play produces the same file in every job, so training gets no new data; pass {seed}, which "
+                "differs for each job, to the command and use it as the random seed"
             )
-        speeds = {"selfplay": speed, "training": self._training(made, few, games)}
+        speeds = {"selfplay": speed, "training": self._training(outputs, first_games, games)}
         return Abilities(speeds=speeds, fixed_games=fixed, notes=tuple(notes))
 
     def _plays_the_same(self) -> bool:
-        """Whether another run of the smallest selfplay, which has another seed, makes the same bytes."""
+        """Check whether the smallest self-play trial produces an identical file with a different seed."""
         stage = self._stage("selfplay")
         try:
             report, out = self._run(stage, {}, inputs_of(stage, self._project, self._made), "another seed")
         except _RunError:
-            return False  # it has worked several times
-        made = file_of(stage, report, out)
-        return made.is_file() and filecmp.cmp(made, self._made["selfplay"], shallow=False)
+            return False  # The command has already succeeded several times, so ignore this failure.
+        output_file = file_of(stage, report, out)
+        return output_file.is_file() and filecmp.cmp(output_file, self._made["selfplay"], shallow=False)
 
-    def _training(self, made: dict[str, Path], few: int, games: int) -> ProgramSpeed:
-        """How fast the steps before a training and the training are together, from two sizes of it."""
+    def _training(self, outputs: dict[str, Path], first_games: int, games: int) -> ProgramSpeed:
+        """Estimate the combined speed of preprocessing and training from runs with two data sizes."""
         names = [stage.name for stage in self._project.stages]
         chain = self._project.stages[names.index("selfplay") + 1 : names.index("evaluation")]
-        before_s = sum(self._small[stage.name].seconds for stage in chain)
-        if games == few or before_s > LONG_S:
-            return ProgramSpeed(before_s, 0.0)
+        first_run_s = sum(self._small[stage.name].seconds for stage in chain)
+        if games == first_games or first_run_s > LONG_S:
+            return ProgramSpeed(first_run_s, 0.0)
         seconds = 0.0
         try:
             for stage in chain:
-                report, out = self._run(stage, {}, inputs_of(stage, self._project, made), f"{games} games")
-                made[stage.name] = file_of(stage, report, out)
+                report, out = self._run(stage, {}, inputs_of(stage, self._project, outputs), f"{games} games")
+                outputs[stage.name] = file_of(stage, report, out)
                 seconds += report.seconds
         except _RunError:
-            return ProgramSpeed(before_s, 0.0)  # the small one worked, and the loop says why a large one does not
-        return _speed((few, before_s), (games, seconds))
+            # The small run succeeded. If large runs fail, the pipeline reports that later.
+            return ProgramSpeed(first_run_s, 0.0)
+        return _speed((first_games, first_run_s), (games, seconds))
 
     def _matches(self, baselines: Sequence[str]) -> Abilities:
-        """Whom the evaluation plays, from which seats, and how fast."""
-        stage, first = self._stage("evaluation"), self._made["initial"]
+        """Determine which baselines the evaluation supports, whether its declared seats are correct, and its speed."""
+        stage, initial_model = self._stage("evaluation"), self._made["initial"]
         try:
-            self._run(stage, {}, {"a": self._made["training"], "b": first}, "a trained model against the first one")
+            self._run(
+                stage, {}, {"a": self._made["training"], "b": initial_model}, "trained model against initial model"
+            )
         except _RunError as error:
             return self._failed("evaluation", error)
-        played, notes = self._baselines(stage, baselines)
-        small = self._small["evaluation"]
-        taken = sample_of((), ())
+        supported, notes = self._baselines(stage, baselines)
+        first_result = self._small["evaluation"]
+        sample = sample_of((), ())
 
         def match(games: int) -> tuple[int, float]:
-            nonlocal taken
+            nonlocal sample
             params = {"games": str(games), "groups": str(max(games // 2, 1))}
-            report, _ = self._run(stage, params, {"a": first, "b": first}, f"{games} games of equal players")
-            assert report.match is not None  # see `_run`
-            taken = sample_of(report.match.tally, report.match.histogram)
+            report, _ = self._run(
+                stage, params, {"a": initial_model, "b": initial_model}, f"{games} games between equal players"
+            )
+            assert report.match is not None  # `_run` rejects an evaluation without a match result.
+            sample = sample_of(report.match.tally, report.match.histogram)
             return sum(t.games for t in report.match.tally), report.seconds
 
         with suppress(_RunError):
-            speed, _ = measure(match, 2, small.seconds)
-            expected, games = taken.expected(0.0), taken.count
-            fits = abs(taken.mean - expected) <= UNLIKELY * (expected * (1 - expected) / max(games, 1)) ** 0.5
+            speed, _ = measure(match, 2, first_result.seconds)
+            expected, games = sample.expected(0.0), sample.count
+            fits = abs(sample.mean - expected) <= UNLIKELY * (expected * (1 - expected) / max(games, 1)) ** 0.5
             if not fits:
-                said = (
-                    f"of {games} games between equal players its evaluation gives the first one {taken.mean:.0%} of "
-                    f"the points, where its seats are worth {expected:.0%}: the opponent of each test plays itself "
-                    "first, to find what an equal player takes"
+                note = (
+                    f"in {games} evaluation games between equal players, the first player scored {sample.mean:.0%}, "
+                    f"but its seats predict {expected:.0%}; to calibrate the expected score, the opponent in each "
+                    "gating match first plays against itself"
                 )
-                notes = (*notes, said)
-            return Abilities(speeds={"evaluation": speed}, baselines=played, seats_fit=fits, notes=notes)
-        return Abilities(speeds={"evaluation": ProgramSpeed(0.0, small.seconds / 2)}, baselines=played, notes=notes)
+                notes = (*notes, note)
+            return Abilities(speeds={"evaluation": speed}, baselines=supported, seats_fit=fits, notes=notes)
+        return Abilities(
+            speeds={"evaluation": ProgramSpeed(0.0, first_result.seconds / 2)}, baselines=supported, notes=notes
+        )
 
-    def _baselines(self, stage: ProjectStage, wanted: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Those of the baselines that the evaluation plays, and a note about the others."""
-        played, notes = [], []
-        for baseline in wanted:
-            if not (why := self._why_not_against(stage, baseline)):
-                played.append(baseline)
+    def _baselines(self, stage: ProjectStage, baselines: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Return the baselines that the evaluation supports, and notes about the unsupported ones."""
+        supported, notes = [], []
+        for baseline in baselines:
+            if not (error := self._why_not_against(stage, baseline)):
+                supported.append(baseline)
             else:
-                notes.append(f"its evaluation does not play {baseline!r} ({why.splitlines()[0]})")
-        if played and not self._why_not_against(stage, NOBODY):
-            notes = [f"its evaluation plays against any word, also {NOBODY!r}, so {played[0]!r} is no player to it"]
-            played = []
-        if notes and not played:
-            notes.append("new models go to their test without a validation, and ratings have no fixed point")
-        return tuple(played), tuple(notes)
+                notes.append(
+                    f"the evaluation command does not support the baseline {baseline!r} ({error.splitlines()[0]})"
+                )
+        if supported and not self._why_not_against(stage, NOBODY):
+            notes = [
+                f"the evaluation accepts any player name, even {NOBODY!r}, so {supported[0]!r} cannot be a baseline"
+            ]
+            supported = []
+        if notes and not supported:
+            notes.append("new models skip the baseline check before their gating match, and ratings have no anchor")
+        return tuple(supported), tuple(notes)
 
     def _why_not_against(self, stage: ProjectStage, baseline: str) -> str:
         try:
@@ -201,20 +213,20 @@ class AbilityTrials:
         return ""
 
     def _failed(self, stage: str, error: _RunError) -> Abilities:
-        problem = f"it works with the first model, and not with that of the training: {error}"
+        problem = f"the command works with the initial model but fails with the trained model: {error}"
         return Abilities(failed=(replace(self._small[stage], problem=problem),))
 
     def _stage(self, name: str) -> ProjectStage:
         return next(stage for stage in self._project.stages if stage.name == name)
 
     def _run(
-        self, stage: ProjectStage, more: Mapping[str, str], inputs: Mapping[str, Path], what: str
+        self, stage: ProjectStage, overrides: Mapping[str, str], inputs: Mapping[str, Path], description: str
     ) -> tuple[Report, Path]:
-        """Run a stage once more. Raises _RunError."""
+        """Run an additional trial of a stage. Raises _RunError."""
         self._runs += 1
-        # Each run has a seed of its own, as each job has.
-        params = {**params_of(stage), "seed": str(self._runs), **more}
-        self._observer.tries(stage.name, what)
+        # Give each run a different seed, as real jobs have.
+        params = {**params_of(stage), "seed": str(self._runs), **overrides}
+        self._observer.tries(stage.name, description)
         try:
             program = replace(stage.program, nice=0)
             trial = Trial(self._place / f"more-{self._runs}-{stage.name}", program, params, inputs, config=self._key)
@@ -222,54 +234,60 @@ class AbilityTrials:
         except (TrialError, OSError) as error:
             raise _RunError(str(error)) from error
         if report.verdict != "completed":
-            raise _RunError(report.error or f"it was {report.verdict}")
+            raise _RunError(report.error or f"the trial's outcome was {report.verdict}")
         if stage.name == "evaluation" and report.match is None:
-            raise _RunError("it does not say who won")
+            raise _RunError("the command did not report a match result")
         return report, trial.folder.out
 
 
-def fitted(project: Project, found: Abilities, jobs: int, players: int, known: GameConfig | None) -> Project:
-    """The project with sizes of the loop for so many jobs at a time, and without what its programs cannot do.
+def fitted(
+    project: Project, abilities: Abilities, jobs: int, players: int, existing_config: GameConfig | None
+) -> Project:
+    """Return the project with its pipeline sized for `jobs` concurrent jobs, and unsupported features disabled.
 
-    What its file says goes first, then what a config has that was adopted before.
+    Sizes in `ringrift.toml` take precedence, followed by those of a config that was registered earlier.
     """
-    speeds = found.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0))
-    chosen: dict[str, dict[str, Any]] = {**choose(speeds, jobs, players)}
-    chosen["gate"]["harness"] = "evaluation"
-    if found.fixed_games:
-        chosen["selfplay"] |= {"games_per_job": found.fixed_games, "job_ms": 0}
-    if known is not None:
-        chosen = {
-            group: {name: getattr(getattr(known, group), name) for name in fields} for group, fields in chosen.items()
+    speeds = abilities.speeds or dict.fromkeys(("selfplay", "training", "evaluation"), ProgramSpeed(0.0, 1.0))
+    sizes: dict[str, dict[str, Any]] = {**choose(speeds, jobs, players)}
+    sizes["gate"]["harness"] = "evaluation"
+    if abilities.fixed_games:
+        sizes["selfplay"] |= {"games_per_job": abilities.fixed_games, "job_ms": 0}
+    if existing_config is not None:
+        sizes = {
+            group: {name: getattr(getattr(existing_config, group), name) for name in fields}
+            for group, fields in sizes.items()
         }
-    loop = {group: {**chosen.get(group, {}), **project.loop.get(group, {})} for group in {**chosen, **project.loop}}
-    loop["gate"] |= {"baselines": found.baselines} if found.baselines else {"baselines": (), "baseline_games": 0}
+    loop = {group: {**sizes.get(group, {}), **project.loop.get(group, {})} for group in {**sizes, **project.loop}}
+    loop["gate"] |= (
+        {"baselines": abilities.baselines} if abilities.baselines else {"baselines": (), "baseline_games": 0}
+    )
     stages = project.stages
-    if not found.seats_fit:
+    if not abilities.seats_fit:
         stages = tuple(
-            replace(one, program=replace(one.program, seats_a=None)) if one.name == "evaluation" else one
-            for one in stages
+            replace(stage, program=replace(stage.program, seats_a=None)) if stage.name == "evaluation" else stage
+            for stage in stages
         )
     return replace(project, loop=loop, stages=stages)
 
 
 def measure(run: Callable[[int], tuple[int, float]], games: int, seconds: float) -> tuple[ProgramSpeed, int]:
-    """The speed of a program whose smallest run took so long, and the games of its largest run.
+    """Measure a command's speed, and return it with the number of games in the largest run.
 
-    `run` plays about as many games as it is told and gives their number and the seconds. Where a start takes most of
-    the time, more and more are played, until the games take longer than that.
+    `games` and `seconds` describe the smallest run. `run` plays about the requested number of games, and returns the
+    actual number and the duration in seconds. If startup dominates the run time, the number of games is increased until
+    the games take longer than the startup.
     """
-    small = last = games, seconds
-    spent = 0.0
-    while last[0] < MOST_GAMES / 2 and last[1] - seconds < min(ENOUGH_S, seconds) and spent < LONG_S:
+    smallest = last = games, seconds
+    total_s = 0.0
+    while last[0] < MOST_GAMES / 2 and last[1] - seconds < min(ENOUGH_S, seconds) and total_s < LONG_S:
         factor = min(max(int(8 / max(last[1], 0.1)), 3), 16)
-        if last is not small and last[1] < 1.2 * seconds:
-            factor = 16  # it is the start that takes the time
-        before, last = last, run(min(last[0] * factor, MOST_GAMES) if seconds < LONG_S else games)
-        spent += last[1]
-        if last[0] <= before[0]:
+        if last is not smallest and last[1] < 1.2 * seconds:
+            factor = 16  # Startup dominates the run time.
+        previous, last = last, run(min(last[0] * factor, MOST_GAMES) if seconds < LONG_S else games)
+        total_s += last[1]
+        if last[0] <= previous[0]:
             return ProgramSpeed(0.0, last[1] / max(last[0], 1)), last[0]
-    return _speed(small, last), last[0]
+    return _speed(smallest, last), last[0]
 
 
 def _speed(small: tuple[int, float], large: tuple[int, float]) -> ProgramSpeed:

@@ -1,4 +1,4 @@
-"""The files of a checkout that travel to other machines: all that git does not ignore, except for secrets."""
+"""Selects the project files to distribute to the nodes: all files that Git does not ignore, except secrets."""
 
 from __future__ import annotations
 
@@ -15,46 +15,49 @@ from executors.text import files as text_files
 from ringrift_cluster.projects import packing_rules
 from ringrift_cluster.projects.manifest import BadProject
 
-#: what the files of a version may have together
+#: Maximum total size of the files in a code version.
 MAX_BYTES = 500_000_000
-#: untracked files and folders that stay at home, whether or not somebody had git ignore them: each machine makes its
-#: own
+#: Untracked files and directories that are never packed, even if Git does not ignore them. Each machine creates its
+#: own.
 STAY = (".venv", "venv", "__pycache__", "node_modules", ".*_cache", ".cache", ".tox", ".nox")
-#: with these git tells a hook which repository it is of, and a submodule is another one
+#: Git sets these variables for hooks. They are removed because they would point a submodule to the wrong repository.
 _OF_HOOKS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_COMMON_DIR", "GIT_INDEX_FILE", "GIT_PREFIX")
 
 
 class CheckoutFiles(Struct, frozen=True):
     root: Path
-    #: below the root
+    #: Paths relative to `root`.
     paths: tuple[str, ...]
-    #: empty where git has none
+    #: The HEAD commit; empty if there is none.
     commit: str = ""
-    #: whether the files are those of the commit
+    #: Whether the files are identical to the commit.
     clean: bool = True
-    #: submodules without files
+    #: Submodules that are not checked out.
     empty: tuple[str, ...] = ()
-    #: links that lead out of the root, of which no other machine has the end
+    #: Symbolic links to targets outside `root`, which other machines do not have.
     outward: tuple[str, ...] = ()
-    #: those of `paths` that git does not track; empty without git
+    #: The entries of `paths` that Git does not track; empty outside a Git repository.
     untracked: tuple[str, ...] = ()
-    #: sentences about secrets and virtual environments that were left out or are packed
+    #: Notices about secrets and virtual environments that were excluded or packed.
     notices: tuple[str, ...] = ()
 
 
 def find(root: Path) -> CheckoutFiles:
-    """List the files to pack. Raises OSError, and BadProject if git fails, or for tracked secrets or too much data."""
-    in_git = any((place / ".git").exists() for place in (root, *root.parents))
+    """List the files to pack.
+
+    Raises BadProject if Git fails, if Git tracks secrets, or if the files are too large. May also raise OSError.
+    """
+    in_git = any((directory / ".git").exists() for directory in (root, *root.parents))
     listed = list(_listed(root)) if in_git else []
     if uses_git := bool(listed):
         commit = _git(root, "rev-parse", "--verify", "--quiet", "HEAD", may_fail=True)
         clean = not _git(root, "status", "--porcelain", "--", ".")
         tracked = set(_listed(root, untracked=False))
-    else:  # also a folder that lies in somebody's repository and is ignored there
+    else:  # This includes a directory that is ignored by an enclosing repository.
         listed, commit, clean, tracked = list(_walked(root)), "", True, set()
     empty = tuple(path for path in listed if path.endswith("/"))
     rules = packing_rules.read(root)
-    # git names a conflict thrice
+    # Git lists a file with a merge conflict three times.
     paths = [path for path in dict.fromkeys((*listed, *sorted(rules.forced))) if not path.endswith("/")]
     paths, environments = packing_rules.without_ignored(root, paths, tracked, rules)
     outward = tuple(path for path in paths if (root / path).is_symlink() and leads_out(root, root / path))
@@ -68,7 +71,7 @@ def find(root: Path) -> CheckoutFiles:
 
 
 def commit_called(folder: Path, name: str) -> str:
-    """The commit of a branch, a tag or the like in the repository around a folder; empty when there is none."""
+    """Resolve a branch, tag or other Git revision to a commit hash. Return an empty string if it does not exist."""
     try:
         return _git(folder, "rev-parse", "--verify", "--quiet", "--end-of-options", f"{name}^{{commit}}", may_fail=True)
     except BadProject:
@@ -76,35 +79,37 @@ def commit_called(folder: Path, name: str) -> str:
 
 
 def _listed(root: Path, *, untracked: bool = True) -> Iterator[str]:
-    """What git lists in a work tree and in those below it. A submodule without files ends with a slash."""
-    others = ["--others", "--exclude-standard", *(f"--exclude={pattern}" for pattern in STAY)] if untracked else []
-    found = _git(root, "ls-files", "-z", "--cached", *others)
-    for path in filter(None, found.split("\0")):
-        place = root / path
-        if place.is_symlink() or place.is_file():
+    """Yield the files that Git lists, including those in submodules. An empty submodule has a trailing slash."""
+    untracked_options = (
+        ["--others", "--exclude-standard", *(f"--exclude={pattern}" for pattern in STAY)] if untracked else []
+    )
+    output = _git(root, "ls-files", "-z", "--cached", *untracked_options)
+    for path in filter(None, output.split("\0")):
+        full_path = root / path
+        if full_path.is_symlink() or full_path.is_file():
             yield path
-        elif (place / ".git").exists():
-            yield from (f"{path.rstrip('/')}/{below}" for below in _listed(place, untracked=untracked))
-        elif place.is_dir():
+        elif (full_path / ".git").exists():
+            yield from (f"{path.rstrip('/')}/{subpath}" for subpath in _listed(full_path, untracked=untracked))
+        elif full_path.is_dir():
             yield f"{path.rstrip('/')}/"
 
 
-def _git(root: Path, *words: str, may_fail: bool = False) -> str:
-    """Raises BadProject."""
+def _git(root: Path, *arguments: str, may_fail: bool = False) -> str:
+    """Run a Git command and return its output. Raises BadProject."""
     env = {name: value for name, value in os.environ.items() if name not in _OF_HOOKS}
     try:
-        done = subprocess.run(
-            ["git", "-C", root, *words], env=env, capture_output=True, check=False, stdin=subprocess.DEVNULL
+        result = subprocess.run(
+            ["git", "-C", root, *arguments], env=env, capture_output=True, check=False, stdin=subprocess.DEVNULL
         )
     except OSError as error:
-        raise BadProject(f"{root} is in a git repository, and git cannot be run: {error}") from error
-    if done.returncode and not may_fail:
-        raise BadProject(f"git does not list the files of {root}: {os.fsdecode(done.stderr).strip()}")
-    return os.fsdecode(done.stdout).removesuffix("\n")
+        raise BadProject(f"{root} is in a git repository, but git cannot be run: {error}") from error
+    if result.returncode and not may_fail:
+        raise BadProject(f"git failed to list the files in {root}: {os.fsdecode(result.stderr).strip()}")
+    return os.fsdecode(result.stdout).removesuffix("\n")
 
 
 def _walked(root: Path) -> Iterator[str]:
-    """The files of a folder without git. Of its .gitignore, the lines that name files or folders are followed."""
+    """Yield the files of a directory without using Git. Patterns in its .gitignore apply, except for negations."""
     file = root / ".gitignore"
     lines = text_files.read(file).splitlines() if file.is_file() else []
     patterns = [*STAY, ".git", *(line.strip().rstrip("/") for line in lines if line.strip() and line[0] not in "#!")]
@@ -113,29 +118,31 @@ def _walked(root: Path) -> Iterator[str]:
         return packing_rules.matches(path, patterns)
 
     for folder, folders, names in os.walk(root):
-        below = PurePosixPath(folder).relative_to(root)
+        relative_dir = PurePosixPath(folder).relative_to(root)
         links = [name for name in folders if (Path(folder) / name).is_symlink()]
-        folders[:] = [name for name in folders if name not in links and not stays(below / name)]
+        folders[:] = [name for name in folders if name not in links and not stays(relative_dir / name)]
         for name in (*names, *links):
-            place = Path(folder) / name
-            if not stays(below / name) and (place.is_symlink() or place.is_file()):
-                yield str(below / name)
+            full_path = Path(folder) / name
+            if not stays(relative_dir / name) and (full_path.is_symlink() or full_path.is_file()):
+                yield str(relative_dir / name)
 
 
 def _refuse_large(root: Path, sizes: dict[str, int]) -> None:
-    """Raises BadProject, with the folder or file that makes them large."""
+    """Raise BadProject if the files exceed the size limit, naming the largest directories or files."""
     total = sum(sizes.values())
     if total <= MAX_BYTES:
         return
-    within: Counter[PurePosixPath] = Counter()
+    size_by_path: Counter[PurePosixPath] = Counter()
     for path, size in sizes.items():
-        for place in (PurePosixPath(path), *PurePosixPath(path).parents):
-            within[place] += size
-    # The deepest place that has most of it; else the largest ones.
-    large = [place for place, size in within.items() if size > total / 2 and place.parts]
-    named = [max(large, key=lambda place: len(place.parts))] if large else [p for p, _ in within.most_common(4)[1:]]
-    told = ", ".join(f"{place} has {within[place] / 1e6:,.0f} MB" for place in named)
+        for prefix in (PurePosixPath(path), *PurePosixPath(path).parents):
+            size_by_path[prefix] += size
+    # Report the deepest path that holds more than half of the data, or otherwise the largest paths.
+    large = [prefix for prefix, size in size_by_path.items() if size > total / 2 and prefix.parts]
+    largest = (
+        [max(large, key=lambda prefix: len(prefix.parts))] if large else [p for p, _ in size_by_path.most_common(4)[1:]]
+    )
+    summary = ", ".join(f"{prefix} has {size_by_path[prefix] / 1e6:,.0f} MB" for prefix in largest)
     raise BadProject(
-        f"the files of {root} have {total / 1e6:,.0f} MB, and a version may have {MAX_BYTES / 1e6:,.0f}: {told}; "
-        "have git ignore what is no code, or adopt the checkout with --in-place"
+        f"the files in {root} total {total / 1e6:,.0f} MB, but a code version is limited to {MAX_BYTES / 1e6:,.0f} MB: "
+        f"{summary}; add files that are not code to .gitignore, or register the project with --in-place"
     )

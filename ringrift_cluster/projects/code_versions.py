@@ -1,4 +1,4 @@
-"""A version of a project's code: packed here, and unpacked, built and tried as a node will do it."""
+"""Packs a version of a project's code, then unpacks and builds it locally in the same way as a node does."""
 
 from __future__ import annotations
 
@@ -22,115 +22,120 @@ from ringrift_cluster.projects.stage_trials import StageResult
 from statemachine.settings.projects import ProjectVersion
 from statemachine.settings.templates import Template
 
-#: what may be the name of a file or module in the words of a program
+#: Matches a possible file or module name in a command's output.
 _PATH = re.compile(r"[\w./+-]+")
 
 
 class PackedVersion(Struct, frozen=True):
     version: ProjectVersion
     file: Path
-    #: sentences about files that were left out, and about packed files that the user may not expect
+    #: Notes about excluded files, and about packed files that the user may not expect.
     notes: tuple[str, ...]
 
 
-def pack(found: Project, place: Path) -> PackedVersion:
-    """Pack the files of a project's checkout into a file in `place`. Raises BadProject."""
-    packed = place / "project.tar.gz"
+def pack(project: Project, place: Path) -> PackedVersion:
+    """Pack a project's files into an archive in the directory `place`. Raises BadProject."""
+    archive = place / "project.tar.gz"
     try:
-        files = checkout_files.find(found.checkout)
-        with packed.open("wb") as file:
-            packed_tree.pack(found.checkout, files.paths, file)
+        files = checkout_files.find(project.checkout)
+        with archive.open("wb") as file:
+            packed_tree.pack(project.checkout, files.paths, file)
     except BadTree as error:
-        raise BadProject(f"{error}; have git ignore it, or adopt the checkout with --in-place") from error
+        raise BadProject(f"{error}; add it to .gitignore, or register the project with --in-place") from error
     except OSError as error:
-        raise BadProject(f"the files of {found.checkout} cannot be packed: {error}") from error
+        raise BadProject(f"cannot pack the files in {project.checkout}: {error}") from error
     version = ProjectVersion(
-        digest=sha256_of(packed),
+        digest=sha256_of(archive),
         commit=files.commit,
         clean=files.clean,
         packed_at_ms=time.time_ns() // 1_000_000,
-        build=found.build.commands,
-        python=found.build.python_made(),
-        stages=sha256_of(names)[:16] if (names := found.checkout / FILE).is_file() else "",
+        build=project.build.commands,
+        python=project.build.python_made(),
+        stages=sha256_of(manifest_file)[:16] if (manifest_file := project.checkout / FILE).is_file() else "",
     )
-    notes = [f"{path} is a submodule without files; `git submodule update --init` gets them" for path in files.empty]
-    notes += [f"{path} is a link out of the checkout, and does not travel" for path in files.outward]
+    notes = [f"submodule {path} is empty; run `git submodule update --init` to fetch its files" for path in files.empty]
+    notes += [f"{path} is not packed because it links to a path outside the project" for path in files.outward]
     notes += files.notices
     if files.untracked:
-        notes.append(f"packed, although git does not track them: {packing_rules.some_of(files.untracked)}")
-    return PackedVersion(version, packed, tuple(notes))
+        notes.append(f"packed files that git does not track: {packing_rules.some_of(files.untracked)}")
+    return PackedVersion(version, archive, tuple(notes))
 
 
-def unpack(found: Project, packed: PackedVersion, place: Path) -> Project:
-    """The project as a node has it, below `place`: with the packed files alone, and built. Raises BadProject."""
-    folder, version = place / found.checkout.name, packed.version
+def unpack(project: Project, packed: PackedVersion, place: Path) -> Project:
+    """Unpack and build a code version in `place`, and return the project as a node sees it. Raises BadProject."""
+    folder, version = place / project.checkout.name, packed.version
     try:
         make(packed.file, version, folder)
     except BadProject as error:
-        raise BadProject(f"{forgotten(str(error), found.checkout, folder)}{error}") from error
-    stages = tuple(replace(stage, program=in_tree(stage.program, version, folder)) for stage in found.stages)
-    return replace(found, checkout=folder, stages=stages)
+        raise BadProject(f"{forgotten(str(error), project.checkout, folder)}{error}") from error
+    stages = tuple(replace(stage, program=in_tree(stage.program, version, folder)) for stage in project.stages)
+    return replace(project, checkout=folder, stages=stages)
 
 
 def make(packed: Path, version: ProjectVersion, folder: Path) -> None:
-    """Unpack a version into a new folder and build it. Raises BadProject."""
+    """Unpack a code version into a new directory and build it. Raises BadProject."""
     try:
         packed_tree.unpack(packed, folder)
         build(folder, version.build, folder.with_name("build.log"), os.environ)
     except (BadTree, BuildFailed, OSError) as error:
         raise BadProject(str(error)) from error
     if version.python and not os.access(folder / version.python, os.X_OK):
-        raise BadProject(f"[build] leaves no program {version.python}; `python` names the Python that it makes")
+        raise BadProject(
+            f"[build] did not create the executable {version.python}; set `python` to the interpreter that it creates"
+        )
 
 
-def notes_on(found: Project, packed: PackedVersion) -> list[str]:
-    """What people should know of a version that new jobs run."""
-    notes = [f"new jobs of {found.travels} run version {packed.version.title}", *packed.notes]
-    defaults = [stage.program.defaults for stage in found.stages]
-    python = next((one["python"] for one in defaults if "python" in one), "")
+def notes_on(project: Project, packed: PackedVersion) -> list[str]:
+    """Return notes for the user about the code version that new jobs will run."""
+    notes = [f"new jobs of {project.travels} run version {packed.version.title}", *packed.notes]
+    defaults = [stage.program.defaults for stage in project.stages]
+    python = next((values["python"] for values in defaults if "python" in values), "")
     if python and not packed.version.python:
-        notes.append(f"each node needs {python}, with which the programs run; a [build] in {FILE} can make it there")
+        notes.append(f"every node needs the interpreter {python}; a [build] section in {FILE} can create it")
     return notes
 
 
-def explained(stages: Sequence[StageResult], found: Project, copy: Path) -> list[StageResult]:
-    """The results of trials, with what a failed program misses because it did not travel, or may have misread."""
-    programs = {stage.name: stage.program for stage in found.stages}
+def explained(stages: Sequence[StageResult], project: Project, copy: Path) -> list[StageResult]:
+    """Return the trial results, adding hints to failures about files that were not packed and about input lists."""
+    programs = {stage.name: stage.program for stage in project.stages}
 
     def told(stage: StageResult) -> str:
-        lists = list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
-        read = [f"\n{{inputs:{one}}} is a file that lists paths; {{each:{one}}} gives the paths" for one in lists]
-        return "".join([forgotten(stage.problem, found.checkout, copy), stage.problem, *read])
+        prefixes = list_prefixes(programs[stage.stage]) if stage.stage in programs else ()
+        hints = [
+            f"\n{{inputs:{prefix}}} expands to a file that lists the paths; use {{each:{prefix}}} to pass them directly"
+            for prefix in prefixes
+        ]
+        return "".join([forgotten(stage.problem, project.checkout, copy), stage.problem, *hints])
 
     return [replace(stage, problem=told(stage)) if stage.problem else stage for stage in stages]
 
 
-def placed(program: Template, found: Project) -> Template:
-    """A template of a checkout. Where the project travels, it runs in the selected version instead."""
-    if not found.travels:
+def placed(program: Template, project: Project) -> Template:
+    """Return the job template, changed to run in the selected code version if the project's code is distributed."""
+    if not project.travels:
         return program
-    made = found.build.python_made()
-    defaults = {name: value for name, value in program.defaults.items() if name != "python" or not made}
-    return replace(program, tree="", project=found.travels, defaults=defaults)
+    built_python = project.build.python_made()
+    defaults = {name: value for name, value in program.defaults.items() if name != "python" or not built_python}
+    return replace(program, tree="", project=project.travels, defaults=defaults)
 
 
-def forgotten(said: str, checkout: Path, copy: Path) -> str:
-    """What a failed program names that lies in the checkout and did not travel, as a line; empty when it is all there.
+def forgotten(error_text: str, checkout: Path, copy: Path) -> str:
+    """Return a hint if an error mentions a project file that was not packed, or an empty string.
 
-    It names files by paths of its own machine, and modules without their endings.
+    The error may refer to a file by its path on the machine that ran the command, or to a module by its name.
     """
-    for word in _PATH.findall(said):
+    for word in _PATH.findall(error_text):
         for path in _ends(word.strip(".")):
             if (checkout / path).exists() and not (copy / path).exists():
                 return (
-                    f"{path} is in {checkout}, but does not travel: git ignores it, or it is a link out of there, or "
-                    f"it looks like a secret. The line `!{path}` in {packing_rules.FILE} packs a file regardless\n"
+                    f"{path} exists in {checkout} but was not packed: it is ignored by git, links outside the project "
+                    f"or looks like a secret. To pack it anyway, add the line `!{path}` to {packing_rules.FILE}\n"
                 )
     return ""
 
 
 def _ends(word: str) -> Iterator[str]:
-    """The paths that a word may mean, below whatever folder it begins with."""
+    """Yield the relative paths that a word could refer to: each suffix of the path, and the files of a module name."""
     parts = [part for part in word.split("/") if part not in ("", ".", "..")]
     for first in range(len(parts)):
         path = "/".join(parts[first:])

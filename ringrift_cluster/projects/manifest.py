@@ -1,8 +1,8 @@
-"""The stages of a project, as `ringrift.toml` in its checkout names them.
+"""Parses `ringrift.toml`, the file in a project directory that defines the project's pipeline stages.
 
     configs = ["hex8_2p"]
 
-    [initial]                                   # makes the first model
+    [initial]                                   # creates the first model
     run = "python init.py --seed {seed} --out {out}/model.pt"
     outputs = [{ glob = "*.pt", kind = "model" }]
 
@@ -18,20 +18,21 @@
     run = "python match.py {a} {b} --games {games}"
     summary = "(?P<wins>[0-9]+) won, (?P<losses>[0-9]+) lost, (?P<draws>[0-9]+) drawn"
 
-    [show]                                      # optional: prints one game, to look at
+    [show]                                      # optional: prints one game for viewing
     run = "python show.py {games} {number}"
 
-    [play]                                      # optional: answers people who play against a model
+    [play]                                      # optional: lets users play against a model
     run = "python answer.py {model}"
 
-A stage has the fields of a template, with `run` for its argv, or names a shipped `template`. `params` are those of its
-items, `trial` those of a small run. Where no node has a GPU, `cpu` has more params and `template_on_cpu` another
-template. Other tables are steps between selfplay and training, in their order. `[loop.selfplay]`, `[loop.training]` and
-`[loop.gate]` are fields of the setting config/KEY.
+A stage either has the fields of a job template, with `run` in place of `argv`, or selects a built-in `template`.
+`params` sets the parameters of its work items, and `trial` overrides them for trial runs. If no node has a GPU, `cpu`
+adds parameters and `template_on_cpu` replaces the template. Any other table is a preprocessing stage; these run in file
+order between self-play and training. `[loop.selfplay]`, `[loop.training]` and `[loop.gate]` set fields of the cluster
+setting config/KEY.
 
-    [build]                                     # each machine does this once with each version, before its first job
+    [build]                                     # runs once per machine and code version, before the first job
     run = ["python3 -m venv .venv", ".venv/bin/pip install -r requirements.txt"]
-    python = ".venv/bin/python"                 # of the programs; needed where `run` does not show it
+    python = ".venv/bin/python"                 # the stages' interpreter; required if `run` does not imply it
 """
 
 from __future__ import annotations
@@ -58,11 +59,12 @@ from statemachine.settings.templates import Template
 from statemachine.types import Needs
 
 FILE = "ringrift.toml"
-#: what every project has; tables of other names are steps
+#: The required stages. Tables with other names are preprocessing stages.
 STAGES = ("initial", "selfplay", "training", "evaluation")
-#: what a project may have besides, for people: a program that prints a game, and one that plays against them
+#: The optional stages: `show` prints a game, and `play` lets a user play against a model.
 SHOW, PLAY = "show", "play"
-#: what a program of a stage is given beside what each program is; steps and trainings also have games or data
+#: Placeholders that each stage receives in addition to the built-in ones. Preprocessing and training stages also
+#: receive `games` or `data`.
 GIVEN: dict[str, tuple[str, ...]] = {
     "initial": (),
     "selfplay": ("games", "model", "weights"),
@@ -71,42 +73,47 @@ GIVEN: dict[str, tuple[str, ...]] = {
     SHOW: ("games", "number"),
     PLAY: ("model",),
 }
-#: what a stage must bring, or the loop would stand still
+#: The outputs that each stage must produce, without which the pipeline would stall.
 BRINGS: dict[str, dict[str, list[str]]] = {
     "initial": {"require_outputs": ["model"]},
     "selfplay": {"require_outputs": ["games"], "require_counts": ["games"]},
     "training": {"require_outputs": ["model"]},
 }
-#: commands that make a virtual environment, and where
+#: Matches a command that creates a virtual environment, and captures the environment's directory.
 _ENVIRONMENT = re.compile(r"(?:-m venv|\bvirtualenv|\buv venv|\buv sync)(?: +--?[a-z][^ ]*)*(?: +([^ ;&|-][^ ;&|]*))?")
 _HERE = Path(__file__).parent
-#: the shipped templates, for the scripts of a RingRift checkout
+#: Directory of the built-in job templates, which run the scripts of a RingRift checkout.
 TEMPLATES = _HERE.parent / "deploy" / "templates"
 
 
 class BadProject(Exception):  # noqa: N818
-    """What is wrong with the file, or that there is none, in a sentence."""
+    """A project or its `ringrift.toml` is missing or invalid."""
 
 
 class NoProject(BadProject):
-    """A folder that does not exist, or in which nothing names the programs."""
+    """The project directory does not exist, or does not define any stages."""
 
 
-def python_of(checkout: Path, given: Path | None) -> str:
-    """The Python that has what a project's programs import; empty: that of each node. Raises BadProject."""
+def python_of(checkout: Path, requested: Path | None) -> str:
+    """Return the project's Python interpreter, or an empty string to use each node's own. Raises BadProject."""
     file, _ = _described(checkout)
-    # A virtual environment is known by the path of its Python, which is a link.
-    places = [given.expanduser()] if given else [checkout / name / "bin/python" for name in (".venv", "venv")]
-    for place in places:
-        if place.is_file() and os.access(place, os.X_OK):
-            return str(place.absolute())
-    if given or file.parent == _HERE:
-        raise BadProject(f"{places[0]} is no program; --python names the Python that has what the programs import")
+    # Do not resolve symbolic links: a virtual environment is identified by the path of its `python` link.
+    candidates = (
+        [requested.expanduser()] if requested else [checkout / name / "bin/python" for name in (".venv", "venv")]
+    )
+    for candidate in candidates:
+        if candidate.is_file() and os.access(candidate, os.X_OK):
+            return str(candidate.absolute())
+    if requested or file.parent == _HERE:
+        raise BadProject(
+            f"{candidates[0]} is not an executable file; use --python to specify an interpreter that has the project's "
+            "dependencies"
+        )
     return ""
 
 
 class ProjectStage(Struct, frozen=True):
-    """A program of the loop; `template` is the name of its setting."""
+    """A pipeline stage of a project. `template` is the name under which its job template is stored."""
 
     name: str
     template: str
@@ -116,10 +123,10 @@ class ProjectStage(Struct, frozen=True):
 
 
 class Build(Struct, frozen=True, forbid_unknown_fields=True):
-    """What each machine makes in the files of a version, before its first job."""
+    """The build commands that each machine runs in a code version before the version's first job."""
 
     run: str | tuple[str, ...] = ()
-    #: as a path below the files
+    #: Path of the interpreter that the build creates, relative to the project directory.
     python: str = ""
 
     @property
@@ -127,29 +134,29 @@ class Build(Struct, frozen=True, forbid_unknown_fields=True):
         return (self.run,) if isinstance(self.run, str) else self.run
 
     def python_made(self) -> str:
-        """The Python that the programs run with; empty when the commands make none. Raises ValueError."""
-        made = [found[1] or ".venv" for command in self.commands for found in _ENVIRONMENT.finditer(command)]
-        python = PurePosixPath(self.python or (f"{made[-1]}/bin/python" if made else ""))
+        """Return the path of the interpreter that the build creates, or an empty string. Raises ValueError."""
+        environments = [match[1] or ".venv" for command in self.commands for match in _ENVIRONMENT.finditer(command)]
+        python = PurePosixPath(self.python or (f"{environments[-1]}/bin/python" if environments else ""))
         if python.is_absolute() or ".." in python.parts:
-            raise ValueError(f"[build] has the `python` {python}, which is no path below the files of the project")
+            raise ValueError(f"invalid `python` in [build]: {python}; expected a relative path inside the project")
         return str(python) if python.parts else ""
 
 
 class Project(Struct, frozen=True):
     checkout: Path
-    #: whether it is for nodes with GPUs
+    #: Whether the project is configured for nodes with GPUs.
     gpus: bool
     configs: tuple[str, ...]
-    #: in the order in which they follow each other
+    #: The stages in pipeline order.
     stages: tuple[ProjectStage, ...]
     loop: dict[str, dict[str, Any]]
     build: Build = Build()
-    #: its name in the cluster, whose selected version the programs run in; empty: they run in the checkout itself
+    #: The project's name in the cluster, whose selected code version the jobs run; empty if jobs run in place.
     travels: str = ""
 
 
 class _Stage(Struct, frozen=True):
-    """The fields of a stage's table that are not those of a template."""
+    """The fields of a stage's table that are not job template fields."""
 
     run: str = ""
     template: str = ""
@@ -161,7 +168,7 @@ class _Stage(Struct, frozen=True):
 
 class _ProjectFile(Struct, frozen=True):
     configs: tuple[str, ...] = ()
-    #: by which the checkout of a known project is recognised
+    #: Files whose presence identifies a checkout of a built-in project.
     files: tuple[str, ...] = ()
     loop: dict[str, dict[str, Any]] = {}
     loop_on_cpu: dict[str, dict[str, Any]] = {}
@@ -169,93 +176,98 @@ class _ProjectFile(Struct, frozen=True):
 
 
 def find(checkout: Path, python: str, gpus: bool = False) -> Project:
-    """The project in a checkout: what its own file says, else that of a known project. Raises BadProject."""
+    """Load a project from its `ringrift.toml`, or from the built-in one for a RingRift checkout. Raises BadProject."""
     return read(*_described(checkout), python, gpus)
 
 
 def _described(checkout: Path) -> tuple[Path, Path]:
-    """The file that names the programs of a checkout, and the folder in which they run. Raises BadProject."""
+    """Return the project's `ringrift.toml` and the directory in which its commands run. Raises BadProject."""
     if not checkout.is_dir():
-        raise NoProject(f"there is no folder {checkout}")
-    if (own := checkout / FILE).is_file():
-        return own, checkout
-    known = _HERE / FILE
-    files = _table(known).get("files", ())
-    for place in (checkout, checkout / "ai-service"):
-        if all((place / file).is_file() for file in files):
-            return known, place
+        raise NoProject(f"the directory {checkout} does not exist")
+    if (project_file := checkout / FILE).is_file():
+        return project_file, checkout
+    builtin_file = _HERE / FILE
+    files = _table(builtin_file).get("files", ())
+    for directory in (checkout, checkout / "ai-service"):
+        if all((directory / file).is_file() for file in files):
+            return builtin_file, directory
     raise NoProject(
-        f"{checkout} has no {FILE}, which names the programs of its stages, and is no RingRift checkout; "
-        "write one as in the README, or have `ringrift-node workload adopt` ask for them in a terminal"
+        f"{checkout} has no {FILE} to define its stages, and is not a RingRift checkout; create the file as shown "
+        "in the README, or run `ringrift-node workload adopt` in a terminal to create it interactively"
     )
 
 
 def shipped(name: str) -> Template:
-    """A shipped template. Raises BadProject."""
+    """Load a built-in job template. Raises BadProject."""
     path = TEMPLATES / f"{name}.json"
     if not path.is_file():
-        known = ", ".join(sorted(one.stem for one in TEMPLATES.glob("*.json")))
-        raise BadProject(f"no shipped template is called {name!r}; they are {known}")
+        available = ", ".join(sorted(file.stem for file in TEMPLATES.glob("*.json")))
+        raise BadProject(f"unknown built-in template {name!r}; available templates: {available}")
     return _template(name, Raw(path.read_bytes()))
 
 
 def placed(template: Template, checkout: Path, python: str) -> Template:
-    """A template that runs in copies of this checkout, with this Python."""
+    """Return the template, changed to run in copies of the given checkout with the given interpreter."""
     defaults = {**template.defaults, "python": python} if python else template.defaults
     return replace(template, tree=str(checkout), defaults=defaults)
 
 
 def read(file: Path, checkout: Path, python: str, gpus: bool) -> Project:
-    """Raises BadProject."""
+    """Parse and validate a project's `ringrift.toml`. Raises BadProject."""
     tables = _table(file)
-    own = _ProjectFile.__struct_fields__
-    programs = {name: table for name, table in tables.items() if name not in own}
-    if wrong := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
-        raise BadProject(f"{file} has the unknown field {wrong!r} at its top{known_names(wrong, own)}")
+    top_level_fields = _ProjectFile.__struct_fields__
+    programs = {name: table for name, table in tables.items() if name not in top_level_fields}
+    if unknown_field := next((name for name, table in programs.items() if not isinstance(table, dict)), ""):
+        raise BadProject(
+            f"{file} has an unknown top-level field {unknown_field!r}{known_names(unknown_field, top_level_fields)}"
+        )
     if missing := next((name for name in STAGES if name not in programs), ""):
-        meant = "".join(f"; [{name}] is nearly that" for name in similar(missing, programs.keys() - {*STAGES}, most=1))
+        close_names = similar(missing, programs.keys() - {*STAGES}, most=1)
+        suggestion = "".join(f" ([{name}] may be a misspelling of it)" for name in close_names)
         needed = ", ".join(f"[{name}]" for name in STAGES)
-        raise BadProject(f"{file} has no [{missing}]{meant}. A project has {needed}")
+        raise BadProject(f"{file} has no [{missing}] section{suggestion}. Required sections: {needed}")
     steps = [name for name in programs if name not in (*STAGES, SHOW, PLAY)]
     names = [*STAGES[:2], *steps, *STAGES[2:], *(name for name in (SHOW, PLAY) if name in programs)]
     try:
-        head = msgspec.convert(tables, _ProjectFile)
-        head.build.python_made()
+        project_file = msgspec.convert(tables, _ProjectFile)
+        project_file.build.python_made()
         stages = [_stage(name, programs[name], checkout, python, gpus) for name in names]
         for stage in stages:
             if "run" in programs[stage.name]:
                 _refuse_unfilled(stage, steps)
     except ValueError as error:
         raise BadProject(f"{file}: {error}") from error
-    if not head.configs:
-        raise BadProject(f'{file} names no configs; write configs = ["hex8_2p"] at its top')
-    figures = head.loop if gpus else head.loop | head.loop_on_cpu
-    return Project(checkout, gpus, head.configs, tuple(stages), figures, head.build)
+    if not project_file.configs:
+        raise BadProject(f'{file} lists no game configs; add a line such as configs = ["hex8_2p"] at the top')
+    loop_settings = project_file.loop if gpus else project_file.loop | project_file.loop_on_cpu
+    return Project(checkout, gpus, project_file.configs, tuple(stages), loop_settings, project_file.build)
 
 
 def check(name: str, table: Mapping[str, Any], checkout: Path) -> None:
-    """Raises BadProject or ValueError when this is no table of a stage."""
+    """Validate a stage's table. Raises BadProject or ValueError."""
     _refuse_unfilled(_stage(name, table, checkout, "", gpus=False), ())
 
 
 def _refuse_unfilled(stage: ProjectStage, steps: Sequence[str]) -> None:
-    """Raises ValueError when a command asks for something that the loop does not give to its stage.
+    """Raise ValueError if a command uses a placeholder that the pipeline does not provide to its stage.
 
-    Lists of inputs are empty where nothing has their name, so a program would miss them without a word.
+    An input list with an unknown name expands to an empty list, so the command would silently receive no inputs.
     """
-    files = "games" if not steps or stage.name == steps[0] else "data"
-    known = {*GIVEN.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
+    input_name = "games" if not steps or stage.name == steps[0] else "data"
+    available = {*GIVEN.get(stage.name, ()), *stage.params, *stage.trial, *stage.program.defaults}
     if stage.name not in GIVEN or stage.name == "training":
-        known.add(files)
-    asked = {*templates.parameters(stage.program), *templates.list_prefixes(stage.program)} - {*templates.BUILT_IN}
-    for name in sorted(asked - known):
-        if files not in known or not (files.startswith(name) or name.startswith(f"{files}-")):
-            choices = known_names(name, sorted(known))
-            raise ValueError(f"[{stage.name}] asks for {{{name}}}, which it is not given{choices}")
+        available.add(input_name)
+    placeholders = {*templates.parameters(stage.program), *templates.list_prefixes(stage.program)} - {
+        *templates.BUILT_IN
+    }
+    for name in sorted(placeholders - available):
+        if input_name not in available or not (input_name.startswith(name) or name.startswith(f"{input_name}-")):
+            choices = known_names(name, sorted(available))
+            raise ValueError(f"[{stage.name}] uses {{{name}}}, which is not available in this stage{choices}")
 
 
 def game_config(project: Project, key: str) -> GameConfig:
-    """The setting config/KEY with the stages of a project. Raises BadProject."""
+    """Build the config/KEY setting from a project's stages. Raises BadProject."""
     stages = {
         stage.name: {
             "template": stage.template,
@@ -265,7 +277,7 @@ def game_config(project: Project, key: str) -> GameConfig:
         for stage in project.stages
     }
     names = [stage.name for stage in project.stages]
-    between = names[names.index("selfplay") + 1 : names.index("training")]
+    preprocessing = names[names.index("selfplay") + 1 : names.index("training")]
     players = key.rpartition("_")[2].removesuffix("p")
     value: dict[str, Any] = {
         "initial": stages["initial"],
@@ -273,80 +285,89 @@ def game_config(project: Project, key: str) -> GameConfig:
         "training": {"stage": stages["training"]},
         "gate": {"stage": stages["evaluation"]},
         "players": int(players) if players.isdecimal() else 2,
-        "steps": [{"name": name, "stage": stages[name]} for name in between],
+        "steps": [{"name": name, "stage": stages[name]} for name in preprocessing],
     }
     value |= {name: stages[name] for name in (SHOW, PLAY) if name in stages}
     value |= {name: {**value.get(name, {}), **fields} for name, fields in project.loop.items()}
     try:
         decoded = decode_setting(f"config/{key}", msgspec.json.encode(value).decode())
     except ValueError as error:
-        raise BadProject(f"[loop] of {project.checkout / FILE}: {error}") from error
-    assert isinstance(decoded, GameConfig)  # the group says so
+        raise BadProject(f"invalid [loop] in {project.checkout / FILE}: {error}") from error
+    assert isinstance(decoded, GameConfig)  # Guaranteed by the "config/" prefix.
     return decoded
 
 
 def mark_of(checkout: Path) -> str:
-    """What tells a checkout from others that are called alike."""
+    """Return a short hash of a checkout's path, which distinguishes checkouts with the same directory name."""
     return hashlib.sha256(str(checkout).encode()).hexdigest()[:4]
 
 
-def apart(found: Project, others: Collection[str], first: Path) -> Project:
-    """The project with other names for the templates that other checkouts have.
+def apart(project: Project, others: Collection[str], first: Path) -> Project:
+    """Return the project with its templates renamed to avoid the names in `others`, which other checkouts use.
 
-    Two folders may be called alike, and the templates for RingRift have the same names in every checkout. Those of a
-    later checkout are called as in the `first` one of its project.
+    Names can collide because two directories may have the same name, and because the RingRift templates have the same
+    names in every checkout. A later checkout of a project uses the template names of the `first` checkout.
     """
 
     def named(stage: ProjectStage) -> ProjectStage:
-        own = stage.template == f"{found.checkout.name.lower()}-{stage.name}"
-        name = f"{first.name.lower()}-{stage.name}" if own else stage.template
+        has_default_name = stage.template == f"{project.checkout.name.lower()}-{stage.name}"
+        name = f"{first.name.lower()}-{stage.name}" if has_default_name else stage.template
         return replace(stage, template=f"{name}-{mark_of(first)}" if name in others else name)
 
-    return replace(found, stages=tuple(map(named, found.stages)))
+    return replace(project, stages=tuple(map(named, project.stages)))
 
 
 def _table(file: Path) -> dict[str, Any]:
     try:
         return tomllib.loads(text_files.read(file))
     except (OSError, text_files.BadText, tomllib.TOMLDecodeError, RecursionError) as error:
-        twice = "; write all fields of a table in one place, under its name" if "twice" in str(error) else ""
-        raise BadProject(f"{file} cannot be read: {error}{twice}") from error
+        hint = "; put all fields of a table under a single header" if "twice" in str(error) else ""
+        raise BadProject(f"cannot read {file}: {error}{hint}") from error
 
 
 def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpus: bool) -> ProjectStage:
-    """Raises ValueError and BadProject."""
-    fields = (*_Stage.__struct_fields__, *(one for one in Template.__struct_fields__ if one not in ("argv", "tree")))
-    if wrong := next((field for field in table if field not in fields), ""):
-        raise ValueError(f"[{name}] has the unknown field `{wrong}`{known_names(wrong, fields)}")
-    own = msgspec.convert(table, _Stage)
-    if bool(own.run) == bool(own.template):
-        tables = (
-            "" if name in STAGES else f". It is read as a step{known_names(name, (*STAGES, 'loop', 'loop_on_cpu'))}"
-        )
-        raise ValueError(f"[{name}] names a program with `run`, or a shipped template with `template`{tables}")
-    rest = {k: v for k, v in table.items() if k not in _Stage.__struct_fields__}
-    if own.template:
-        setting = own.template if gpus else own.template_on_cpu or own.template
+    """Build a stage from its table in `ringrift.toml`. Raises ValueError or BadProject."""
+    fields = (
+        *_Stage.__struct_fields__,
+        *(entry for entry in Template.__struct_fields__ if entry not in ("argv", "tree")),
+    )
+    if unknown_name := next((field for field in table if field not in fields), ""):
+        raise ValueError(f"[{name}] has an unknown field `{unknown_name}`{known_names(unknown_name, fields)}")
+    stage_fields = msgspec.convert(table, _Stage)
+    if bool(stage_fields.run) == bool(stage_fields.template):
+        choices = known_names(name, (*STAGES, "loop", "loop_on_cpu"))
+        hint = "" if name in STAGES else f". This section is read as a preprocessing stage{choices}"
+        raise ValueError(f"[{name}] must set exactly one of `run` (a command) and `template` (a built-in one){hint}")
+    template_fields = {k: v for k, v in table.items() if k not in _Stage.__struct_fields__}
+    if stage_fields.template:
+        setting = stage_fields.template if gpus else stage_fields.template_on_cpu or stage_fields.template
         base = msgspec.to_builtins(shipped(setting))
-        # Variables and values for parameters are added to those that the template has.
-        added = {name: {**base[name], **rest[name]} for name in ("env", "defaults") if isinstance(rest.get(name), dict)}
-        program = _template(setting, {**base, **rest, **added})
+        # Merge `env` and `defaults` with the template's values instead of replacing them.
+        added = {
+            name: {**base[name], **template_fields[name]}
+            for name in ("env", "defaults")
+            if isinstance(template_fields.get(name), dict)
+        }
+        program = _template(setting, {**base, **template_fields, **added})
     else:
         try:
-            words = shlex.split(own.run)
+            words = shlex.split(stage_fields.run)
         except ValueError as error:
-            raise ValueError(f"[{name}] has a `run` that is no command line: {error}") from error
+            raise ValueError(f"[{name}] has an invalid command line in `run`: {error}") from error
         argv = ["{python}" if n == 0 and word in ("python", "python3") else word for n, word in enumerate(words)]
         setting = f"{checkout.name.lower()}-{name}"
-        program = _template(setting, {"cwd": "{tree}", **BRINGS.get(name, {}), **rest, "argv": argv})
-    params = own.params if gpus else own.params | own.cpu
-    read = templates.parameters(program)
-    for wrong in [one for one in (*params, *own.trial) if own.template and one not in read]:
-        if meant := similar(wrong, read, most=1, least=0.8):
+        program = _template(setting, {"cwd": "{tree}", **BRINGS.get(name, {}), **template_fields, "argv": argv})
+    params = stage_fields.params if gpus else stage_fields.params | stage_fields.cpu
+    used_params = templates.parameters(program)
+    for unknown_name in [
+        entry for entry in (*params, *stage_fields.trial) if stage_fields.template and entry not in used_params
+    ]:
+        if suggestions := similar(unknown_name, used_params, most=1, least=0.8):
             raise ValueError(
-                f"[{name}] has a parameter `{wrong}`, which its program does not read; it reads {meant[0]}"
+                f"[{name}] sets the parameter `{unknown_name}`, which its command does not use; "
+                f"did you mean {suggestions[0]}?"
             )
-    texts = [{k: str(v) for k, v in one.items()} for one in (params, own.trial)]
+    texts = [{k: str(v) for k, v in entry.items()} for entry in (params, stage_fields.trial)]
     program = placed(program, checkout, python)
     if problems := templates.validate(program):
         raise ValueError(f"[{name}]: {'; '.join(problems)}")
@@ -355,5 +376,5 @@ def _stage(name: str, table: Mapping[str, Any], checkout: Path, python: str, gpu
 
 def _template(name: str, value: object) -> Template:
     decoded = decode_setting(f"template/{name}", msgspec.json.encode(value).decode())
-    assert isinstance(decoded, Template)  # the group says so
+    assert isinstance(decoded, Template)  # Guaranteed by the "template/" prefix.
     return decoded

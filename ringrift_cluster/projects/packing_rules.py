@@ -1,8 +1,8 @@
-"""Keeps secrets and virtual environments out of packed code, and applies the user's `.ringriftignore`.
+"""Excludes secrets and virtual environments from packed code, and applies the user's `.ringriftignore`.
 
-Nothing that looks like a secret is packed without a notice. Untracked files are left out. Tracked files are already
-shared with everyone who can read the repository, and programs may depend on them, so they are packed; only a private
-key or cluster token outside of tests and examples is refused.
+A file that looks like a secret is never packed without a notice. Untracked secrets are excluded. Tracked secrets are
+packed, because everyone who can read the repository already has them and commands may depend on them. The exception is
+a tracked private key or cluster token outside of tests and examples, which is an error.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from ringrift_cluster.projects import secret_files
 from ringrift_cluster.projects.manifest import BadProject
 
 FILE = ".ringriftignore"
-#: directories in which a committed key or token is taken for a fixture
+#: Directories in which a committed key or token is assumed to be a test fixture.
 FIXTURE_FOLDERS = frozenset(
     {"test", "tests", "__tests__", "testing", "testdata", "test_data", "fixtures", "example", "examples", "doc", "docs"}
 )
-#: a directory with one of these is a virtual environment
+#: A directory that contains one of these entries is a virtual environment.
 ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
-#: paths that one notice names
+#: Maximum number of paths listed in one notice.
 MAX_NAMED = 20
 
 
 class Rules(Struct, frozen=True):
     """The content of `.ringriftignore`."""
 
-    #: patterns of files and directories to leave out
+    #: Patterns of the files and directories to exclude.
     ignored: tuple[str, ...] = ()
-    #: the files that lines with `!` name; they are packed whatever else applies to them
+    #: Files that match a line starting with `!`. They are packed regardless of all other rules.
     forced: frozenset[str] = frozenset()
 
 
@@ -95,7 +95,7 @@ def matches(path: PurePosixPath, patterns: Iterable[str]) -> bool:
 
 
 def without_ignored(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
-    """Remove what the user ignores, and untracked virtual environments. Return the remaining paths and notices."""
+    """Filter out ignored paths and untracked virtual environments. Return the remaining paths and notices."""
 
     @cache
     def is_ignored(path: PurePosixPath) -> bool:
@@ -120,13 +120,15 @@ def without_ignored(root: Path, paths: Sequence[str], tracked: Set[str], rules: 
             packed.append(path)
             notices.add(f"warning: {environment} is a virtual environment, and is packed because git tracks it")
         else:
-            notices.add(f"left out: {environment} is a virtual environment; a [build] can create one on each node")
+            notices.add(
+                f"excluded the virtual environment {environment}; a [build] section can create one on each node"
+            )
     return packed, sorted(notices)
 
 
 def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: Rules) -> tuple[list[str], list[str]]:
     """Remove untracked secrets. Return the remaining paths and notices. Raises BadProject and OSError."""
-    # git does not record these permissions, so they say nothing about a tracked file.
+    # Git does not record read permissions, so they do not indicate whether a tracked file is a secret.
     private = secret_files.deliberately_private(root, paths) - tracked
     packed, refused = [], []
     left_out: dict[str, list[str]] = defaultdict(list)
@@ -146,14 +148,14 @@ def without_secrets(root: Path, paths: Sequence[str], tracked: Set[str], rules: 
     if refused:
         raise BadProject(
             f"git tracks secrets that every node could read: {some_of(refused)}. Add the line `PATH` to "
-            f"{root / FILE} to leave such a file out, or `!PATH` to pack it"
+            f"{root / FILE} to exclude such a file, or `!PATH` to pack it"
         )
     notices = [
-        f"left out, because it {reason}: {some_of(files)} (`!PATH` in {FILE} packs a file)"
+        f"not packed, because the file {reason}: {some_of(files)} (to pack it, add `!PATH` to {FILE})"
         for reason, files in left_out.items()
     ]
     notices += [
-        f"warning: packed for every node to read, although it {reason}: {some_of(files)}"
+        f"warning: packed and readable by every node, although the file {reason}: {some_of(files)}"
         for reason, files in exposed.items()
     ]
     return packed, notices
@@ -165,6 +167,6 @@ def _is_fixture(path: str) -> bool:
 
 
 def some_of(names: Sequence[str]) -> str:
-    """Join the first names, and count the others."""
+    """Join up to `MAX_NAMED` names, followed by the number of omitted names."""
     more = len(names) - MAX_NAMED
     return ", ".join(sorted(names)[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")

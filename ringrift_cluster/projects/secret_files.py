@@ -11,8 +11,8 @@ from pathlib import Path, PurePosixPath
 
 from ringrift_cluster.security.secret_text import PREFIX
 
-#: A key needs a body, so code that only mentions the PEM header does not match. Its lines may be parts of a string
-#: literal, as in the JSON key of a service account, and may follow headers such as `Proc-Type:`.
+#: A private key pattern requires key data, so code that only mentions the PEM header does not match. The key's lines
+#: may be inside a string literal, as in a service account's JSON key, and may follow headers such as `Proc-Type:`.
 _CONTENTS = (
     (
         "contains a private key",
@@ -29,7 +29,7 @@ _CREDENTIAL_FILES = (
     *(".netrc", "_netrc", ".pgpass", ".pypirc", ".git-credentials", ".s3cfg", "*.p12", "*.pfx"),
     *("id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", "*.join", "*.token", "root-token", "cluster-secret"),
 )
-#: parts of a file name that mark it as a template without real values, as in `.env.example`
+#: File name components that indicate a template without real values, as in `.env.example`.
 _TEMPLATE_MARKS = frozenset({"example", "sample", "template", "dist"})
 _CHUNK_BYTES, _OVERLAP_BYTES = 1024 * 1024, 4096
 _READ_BY_OTHERS = 0o044
@@ -38,7 +38,7 @@ _READ_BY_OTHERS = 0o044
 def by_content(file: Path) -> str:
     """Describe the private key or cluster token in a file; return "" if there is none. Raises OSError."""
     if file.is_symlink():
-        return ""  # only the link is packed
+        return ""  # Only the link is packed, not its target.
     with file.open("rb") as source:
         is_utf16 = source.read(2) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
         source.seek(0)
@@ -64,7 +64,7 @@ def by_name(path: str) -> str:
 
 
 def deliberately_private(root: Path, paths: Sequence[str]) -> set[str]:
-    """Return the files that only their owner can read, unless that is the default here, as with umask 077."""
+    """Return the files that only their owner can read, unless such permissions are the default, as with umask 077."""
     umask = os.umask(0o077)
     os.umask(umask)
     private = {path for path in paths if not (root / path).lstat().st_mode & _READ_BY_OTHERS}

@@ -1,4 +1,4 @@
-"""What adopting a checkout changes in the settings of a cluster, and what it leaves as the team has set it."""
+"""Computes which cluster settings change when a project is registered, preserving the users' own changes."""
 
 from __future__ import annotations
 
@@ -17,161 +17,174 @@ from statemachine.settings.game_configs import GameConfig, Stage, Step
 from statemachine.settings.projects import ProjectVersion, ProjectVersions
 from statemachine.settings.templates import Template
 
-#: who writes settings without having been asked for their values
+#: Authors that write settings automatically. A setting with any other author counts as changed by a user.
 WRITERS = ("adopt", "bootstrap")
 
-#: characters of a project's name, which a setting has, with its mark
+#: Maximum length of a project name. It leaves space for the checkout hash within the limit for setting keys.
 MAX_NAME = settings_codec.MAX_KEY - 5
 
 Settings = Mapping[str, SettingView]
 
 
-def projects(there: Settings) -> dict[str, ProjectVersions]:
-    """The projects whose code travels, by name."""
+def projects(settings: Settings) -> dict[str, ProjectVersions]:
+    """Return the projects whose code is distributed to the nodes, by name."""
     return {
-        name.removeprefix("project/"): msgspec.json.decode(row.value, type=ProjectVersions)
-        for name, row in there.items()
+        name.removeprefix("project/"): msgspec.json.decode(setting.value, type=ProjectVersions)
+        for name, setting in settings.items()
         if name.startswith("project/")
     }
 
 
-def selected_version(there: Settings, project: str) -> ProjectVersion | None:
-    """The version of a project that new jobs run; none of a new one."""
-    known = projects(there).get(project)
-    return known.find(known.selected) if known else None
+def selected_version(settings: Settings, project: str) -> ProjectVersion | None:
+    """Return the code version that a project's new jobs run, or None for a new project."""
+    versions = projects(settings).get(project)
+    return versions.find(versions.selected) if versions else None
 
 
-def project_name(there: Settings, checkout: Path) -> str:
-    """What the project of a checkout is called in the cluster, or will be."""
-    known = projects(there)
-    own = next((name for name, one in known.items() if one.checkout == str(checkout)), "")
+def project_name(settings: Settings, checkout: Path) -> str:
+    """Return the name of a checkout's project in the cluster, choosing an unused name for a new project."""
+    registered = projects(settings)
+    existing_name = next((name for name, versions in registered.items() if versions.checkout == str(checkout)), "")
     name = checkout.name.lower()[:MAX_NAME]
-    return own or (f"{name}-{mark_of(checkout)}" if name in known else name)
+    return existing_name or (f"{name}-{mark_of(checkout)}" if name in registered else name)
 
 
-def first_checkout(there: Settings, project: str, checkout: Path) -> Path:
-    """The checkout from which a project was first adopted: this one, if it is new."""
-    known = projects(there).get(project)
-    return Path(known.checkout) if known is not None and known.checkout else checkout
+def first_checkout(settings: Settings, project: str, checkout: Path) -> Path:
+    """Return the checkout from which a project was first registered, or `checkout` for a new project."""
+    versions = projects(settings).get(project)
+    return Path(versions.checkout) if versions is not None and versions.checkout else checkout
 
 
-def is_in_place(there: Settings, checkout: Path) -> bool:
-    """Whether programs run in copies of a checkout that lies on each node."""
-    templates = (row.value for name, row in there.items() if name.startswith("template/"))
+def is_in_place(settings: Settings, checkout: Path) -> bool:
+    """Check whether a checkout is registered in place, so that its jobs use a directory that exists on each node."""
+    templates = (setting.value for name, setting in settings.items() if name.startswith("template/"))
     return any(msgspec.json.decode(value, type=Template).tree == str(checkout) for value in templates)
 
 
-def configs_of(there: Settings, project: str) -> list[str]:
-    """The game configs that the programs of a project play."""
+def configs_of(settings: Settings, project: str) -> list[str]:
+    """Return the game configs that use a project's job templates."""
     templates = {
         name.removeprefix("template/")
-        for name, row in there.items()
-        if name.startswith("template/") and msgspec.json.decode(row.value, type=Template).project == project
+        for name, setting in settings.items()
+        if name.startswith("template/") and msgspec.json.decode(setting.value, type=Template).project == project
     }
     return [
         name.removeprefix("config/")
-        for name, row in there.items()
-        if name.startswith("config/") and msgspec.json.decode(row.value, type=GameConfig).initial.template in templates
+        for name, setting in settings.items()
+        if name.startswith("config/")
+        and msgspec.json.decode(setting.value, type=GameConfig).initial.template in templates
     ]
 
 
-def templates_of_others(there: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
-    """The templates that configs besides these use, and whose files are not `own`: another checkout or project."""
+def templates_of_others(settings: Settings, own: Collection[str], keys: Collection[str]) -> set[str]:
+    """Return the templates that configs other than `keys` use and that belong to a checkout or project not in `own`."""
     configs = [
-        msgspec.json.decode(row.value, type=GameConfig)
-        for name, row in there.items()
+        msgspec.json.decode(setting.value, type=GameConfig)
+        for name, setting in settings.items()
         if name.startswith("config/") and name.removeprefix("config/") not in keys
     ]
-    stages = [stage for one in configs for stage in (*one.stages.values(), one.show, one.play) if stage]
+    stages = [stage for entry in configs for stage in (*entry.stages.values(), entry.show, entry.play) if stage]
     used = {f"template/{stage.template}" for stage in stages}
-    templates = {name: msgspec.json.decode(there[name].value, type=Template) for name in used if name in there}
-    return {name.removeprefix("template/") for name, one in templates.items() if (one.tree or one.project) not in own}
-
-
-def find(there: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
-    """The settings that are not as wanted, with the fields that differ; none of one that is new."""
-    found: dict[str, list[str]] = {}
-    for name, value in wanted.items():
-        differing = list(_differences(_fields(name, there[name].value), _fields(name, value))) if name in there else []
-        if differing or name not in there:
-            found[name] = differing
-    return found
-
-
-def adopted(there: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
-    """A config as it is, if it has the same programs."""
-    row = there.get(f"config/{key}")
-    config = msgspec.json.decode(row.value, type=GameConfig) if row else None
-    return config if config and config.initial.template == wanted.initial.template else None
-
-
-def remembered(there: Settings, known: Mapping[str, GameConfig | None]) -> dict[str, Abilities]:
-    """What was found of the programs of these configs when they were adopted before."""
-    rows = {key: there.get(f"template/{one.gate.stage.template}") for key, one in known.items() if one}
-    seats = {key: msgspec.json.decode(row.value, type=Template).seats_a if row else None for key, row in rows.items()}
+    templates = {name: msgspec.json.decode(settings[name].value, type=Template) for name in used if name in settings}
     return {
-        key: Abilities(baselines=one.gate.baselines, seats_fit=seats[key] is not None)
-        for key, one in known.items()
-        if one
+        name.removeprefix("template/") for name, entry in templates.items() if (entry.tree or entry.project) not in own
     }
 
 
-def is_own(name: str, there: Settings, wanted: Mapping[str, Raw]) -> bool:
-    """Whether somebody has changed a setting since it was adopted. A config of other programs is replaced whole."""
-    row = there.get(name)
-    if row is None or row.by in WRITERS:
+def find(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, list[str]]:
+    """Return the settings that differ from `wanted`, each with its field differences (empty for a new setting)."""
+    changes: dict[str, list[str]] = {}
+    for name, value in wanted.items():
+        differing = (
+            list(_differences(_fields(name, settings[name].value), _fields(name, value))) if name in settings else []
+        )
+        if differing or name not in settings:
+            changes[name] = differing
+    return changes
+
+
+def adopted(settings: Settings, key: str, wanted: GameConfig) -> GameConfig | None:
+    """Return the cluster's current config for `key` if it uses the same initial template as `wanted`."""
+    setting = settings.get(f"config/{key}")
+    config = msgspec.json.decode(setting.value, type=GameConfig) if setting else None
+    return config if config and config.initial.template == wanted.initial.template else None
+
+
+def remembered(settings: Settings, configs: Mapping[str, GameConfig | None]) -> dict[str, Abilities]:
+    """Reconstruct the capabilities that were detected when the given configs were last registered."""
+    template_settings = {
+        key: settings.get(f"template/{config.gate.stage.template}") for key, config in configs.items() if config
+    }
+    seats = {
+        key: msgspec.json.decode(setting.value, type=Template).seats_a if setting else None
+        for key, setting in template_settings.items()
+    }
+    return {
+        key: Abilities(baselines=config.gate.baselines, seats_fit=seats[key] is not None)
+        for key, config in configs.items()
+        if config
+    }
+
+
+def is_own(name: str, settings: Settings, wanted: Mapping[str, Raw]) -> bool:
+    """Check whether a user has changed a setting since the project was registered.
+
+    Return False for a config that uses another initial template, because such a config is replaced entirely.
+    """
+    setting = settings.get(name)
+    if setting is None or setting.by in WRITERS:
         return False
-    old, new = msgspec.json.decode(row.value), msgspec.json.decode(wanted[name])
+    old, new = msgspec.json.decode(setting.value), msgspec.json.decode(wanted[name])
     return not name.startswith("config/") or bool(old["initial"]["template"] == new["initial"]["template"])
 
 
-def with_new_stages(there: Settings, wanted: Mapping[str, Raw]) -> dict[str, SettingView]:
-    """Configs that somebody has changed, with the stages that the checkout names and had not when that was done.
+def with_new_stages(settings: Settings, wanted: Mapping[str, Raw]) -> dict[str, SettingView]:
+    """Return the user-modified configs, extended with the stages that the project has added since.
 
-    A stage is new when the cluster does not have its template yet, so nobody can have left it out on purpose.
+    A stage is new if the cluster does not have its template yet, so no user can have removed it on purpose.
     """
-    found: dict[str, SettingView] = {}
+    extended_settings: dict[str, SettingView] = {}
     for name, value in wanted.items():
-        if not name.startswith("config/") or not is_own(name, there, wanted):
+        if not name.startswith("config/") or not is_own(name, settings, wanted):
             continue
-        row, new = there[name], msgspec.json.decode(value, type=GameConfig)
-        old = msgspec.json.decode(row.value, type=GameConfig)
-        grown = replace(
+        setting, new = settings[name], msgspec.json.decode(value, type=GameConfig)
+        old = msgspec.json.decode(setting.value, type=GameConfig)
+        extended = replace(
             old,
-            steps=_with_new_steps(old.steps, new.steps, there),
-            show=new.show if _is_new(new.show, there) else old.show,
-            play=new.play if _is_new(new.play, there) else old.play,
+            steps=_with_new_steps(old.steps, new.steps, settings),
+            show=new.show if _is_new(new.show, settings) else old.show,
+            play=new.play if _is_new(new.play, settings) else old.play,
         )
-        if grown != old:
-            found[name] = replace(row, value=Raw(settings_codec.encode(grown).encode()))
-    return found
+        if extended != old:
+            extended_settings[name] = replace(setting, value=Raw(settings_codec.encode(extended).encode()))
+    return extended_settings
 
 
-def _with_new_steps(own: Collection[Step], wanted: Collection[Step], there: Settings) -> tuple[Step, ...]:
-    """The steps of a config, and each new one behind the one that it follows in the checkout."""
-    steps, place = list(own), 0
+def _with_new_steps(current: Collection[Step], wanted: Collection[Step], settings: Settings) -> tuple[Step, ...]:
+    """Return a config's preprocessing stages, inserting each new stage after its predecessor in the project."""
+    steps, position = list(current), 0
     for step in wanted:
-        names = [one.name for one in steps]
+        names = [existing.name for existing in steps]
         if step.name in names:
-            place = names.index(step.name) + 1
-        elif _is_new(step.stage, there):
-            steps.insert(place, step)
-            place += 1
+            position = names.index(step.name) + 1
+        elif _is_new(step.stage, settings):
+            steps.insert(position, step)
+            position += 1
     return tuple(steps)
 
 
-def _is_new(stage: Stage | None, there: Settings) -> bool:
-    return stage is not None and f"template/{stage.template}" not in there
+def _is_new(stage: Stage | None, settings: Settings) -> bool:
+    return stage is not None and f"template/{stage.template}" not in settings
 
 
 def _fields(name: str, value: Raw) -> object:
     return msgspec.to_builtins(settings_codec.decode(name, bytes(value).decode()))
 
 
-def _differences(old: object, new: object, at: str = "") -> Iterator[str]:
-    """The fields that differ, with both values."""
+def _differences(old: object, new: object, path: str = "") -> Iterator[str]:
+    """Yield a line for each field that differs, with the cluster's value and the project's value."""
     if isinstance(old, dict) and isinstance(new, dict):
         for name in sorted({*old, *new}):
-            yield from _differences(old.get(name), new.get(name), f"{at}.{name}".lstrip("."))
+            yield from _differences(old.get(name), new.get(name), f"{path}.{name}".lstrip("."))
     elif old != new:
-        yield f"{at}: {msgspec.json.encode(old).decode()}, the checkout says {msgspec.json.encode(new).decode()}"
+        yield f"{path}: {msgspec.json.encode(old).decode()}, but the project sets {msgspec.json.encode(new).decode()}"

@@ -1,7 +1,7 @@
-"""How much is played for a training and a test, and how long jobs take, chosen from the speeds of the programs.
+"""Chooses job durations and the numbers of games for training and gating from the measured command speeds.
 
-The first training of a small project comes after a minute or two. The jobs of a large fleet are long enough that their
-starts and ends cost little.
+A small project starts its first training job after 1 to 2 minutes. In a large fleet, jobs are long enough that the
+overhead of starting and finishing them is small.
 """
 
 from __future__ import annotations
@@ -13,21 +13,21 @@ from msgspec import Struct
 
 from statemachine.settings.game_configs import GameConfig
 
-#: the fleet plays so long for a training, and a job lasts so long, unless programs need longer to start
+#: Target self-play time between training jobs, and target job duration. Both grow if commands start slowly.
 ROUND_S, JOB_S = 60.0, 20.0
 MOST_JOB_S = 600.0
-#: jobs that end in a second in the whole fleet
+#: Target maximum number of jobs that finish per second in the whole fleet.
 ENDS_PER_S = 5
-#: a start takes this part of a job at most
+#: A job should last at least this many times as long as its startup.
 START_PART = 5
-#: games for a training: of all, and of each job that runs at a time where games take no time
+#: Limits on the games between training jobs: the minimum in total, and the maximum per concurrent job.
 LEAST_GAMES, MOST_GAMES_A_JOB = 20, 500
-#: games of a test before it may end
+#: Range for the minimum number of games in a gating match.
 LEAST_TEST, MOST_TEST = 20, 100
 
 
 class ProgramSpeed(Struct, frozen=True):
-    """How long a program takes to start, and for each game."""
+    """A command's startup time and its time per game, in seconds."""
 
     start_s: float
     game_s: float
@@ -37,47 +37,47 @@ class ProgramSpeed(Struct, frozen=True):
 
 
 def choose(speeds: Mapping[str, ProgramSpeed], jobs: int, players: int = 2) -> dict[str, dict[str, int]]:
-    """Fields of config/KEY, for the speeds of `selfplay`, `training` and `evaluation` and so many jobs at a time."""
+    """Return config/KEY fields for `jobs` concurrent jobs and the speeds of self-play, training and evaluation."""
     play, train, match = (speeds[name] for name in ("selfplay", "training", "evaluation"))
     job_s = min(max(JOB_S, START_PART * play.start_s, jobs / ENDS_PER_S), MOST_JOB_S)
     round_s = max(ROUND_S, 2 * job_s, START_PART * train.start_s)
-    between = _rounded(min(max(jobs * play.games_in(round_s), LEAST_GAMES), jobs * MOST_GAMES_A_JOB))
-    # A training reads ten rounds of games, or as many as it reads in the time of one round.
-    window = _rounded(min(max(train.games_in(round_s), between), 10 * between))
-    group = 2 if players == 2 else 2 * players
-    floor = min(max(jobs * match.games_in(round_s / 2), LEAST_TEST), MOST_TEST)
-    groups = math.ceil(floor / group)
-    # A test is shared by two jobs, and by more where that saves time.
-    parts = min(max(2, int(floor * match.game_s / max(START_PART * match.start_s, 1.0))), max(jobs, 2), groups)
-    floor = groups * group
+    games_between = _rounded(min(max(jobs * play.games_in(round_s), LEAST_GAMES), jobs * MOST_GAMES_A_JOB))
+    # The training window holds as many games as training reads in the time of one round, up to 10 rounds' worth.
+    window = _rounded(min(max(train.games_in(round_s), games_between), 10 * games_between))
+    group_size = 2 if players == 2 else 2 * players
+    min_games = min(max(jobs * match.games_in(round_s / 2), LEAST_TEST), MOST_TEST)
+    groups = math.ceil(min_games / group_size)
+    # Split a gating match into two jobs, or more if that saves time.
+    job_count = min(max(2, int(min_games * match.game_s / max(START_PART * match.start_s, 1.0))), max(jobs, 2), groups)
+    min_games = groups * group_size
     return {
         "selfplay": {
-            "games_per_job": max(min(int(play.games_in(job_s)), between), 1),
+            "games_per_job": max(min(int(play.games_in(job_s)), games_between), 1),
             "job_ms": int(job_s) * 1_000,
-            "ahead_games": 2 * between,
+            "ahead_games": 2 * games_between,
         },
-        "training": {"games_between": between, "window_games": window},
+        "training": {"games_between": games_between, "window_games": window},
         "gate": {
-            "groups_per_job": math.ceil(groups / parts),
-            "floor_games": floor,
-            "cap_games": 10 * floor,
-            "watch_games": 4 * floor,
-            "rating_games": 6 * floor,
+            "groups_per_job": math.ceil(groups / job_count),
+            "floor_games": min_games,
+            "cap_games": 10 * min_games,
+            "watch_games": 4 * min_games,
+            "rating_games": 6 * min_games,
         },
     }
 
 
 def in_words(config: GameConfig) -> str:
-    """The sizes of a config's loop, in a sentence."""
+    """Summarize a config's pipeline sizes in one line."""
     selfplay, training, gate = config.selfplay, config.training, config.gate
     jobs = f"about {selfplay.job_ms / 1_000:.0f} s" if selfplay.job_ms else f"{selfplay.games_per_job} games"
     return (
-        f"a training after {training.games_between} new games, from the last {training.window_games}; selfplay jobs of "
-        f"{jobs}; tests of {gate.floor_games} to {gate.cap_games} games"
+        f"training after every {training.games_between} new games, on the last {training.window_games} games; "
+        f"self-play jobs of {jobs}; gating matches of {gate.floor_games} to {gate.cap_games} games"
     )
 
 
 def _rounded(games: float) -> int:
-    """With two digits that people remember."""
+    """Round a number of games up to two significant digits."""
     unit = int(10 ** max(len(str(int(games))) - 2, 0))
     return math.ceil(games / unit) * unit

@@ -1,4 +1,4 @@
-"""Runs each stage of a project once with little to do, each on what the one before made."""
+"""Runs a small trial of each stage of a project, using the previous stage's output as its input."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ from executors.types import Progress, Report
 from ringrift_cluster.projects.manifest import FILE, PLAY, SHOW, Project, ProjectStage
 from statemachine.settings.templates import Template
 
-#: some programs import for a long time before they read their arguments
+#: Timeout for `--help`. Some commands spend a long time on imports before they parse their arguments.
 ANSWER_S = 180.0
-#: of a game with a program that people play against
+#: Number of moves in the trial of the `play` stage.
 TRIED_MOVES = 4
 _OPTION = re.compile(r"--[A-Za-z][\w-]*")
 
 
 class StageResult(Struct, frozen=True):
-    """What one stage came to. `problem` is empty when all is well."""
+    """The result of one stage's trial. `problem` is empty if the trial succeeded."""
 
     stage: str
     template: str
@@ -39,14 +39,14 @@ class StageResult(Struct, frozen=True):
     seconds: float = 0.0
     counts: dict[str, int] = {}
     metrics: dict[str, str] = {}
-    #: with the logs of the run
+    #: Directory that contains the trial's logs.
     folder: str = ""
-    #: what the next stage was given
+    #: The output file that is passed to the next stage.
     file: str = ""
 
 
 class TrialObserver:
-    """Is told what the trials do; by itself it says nothing."""
+    """Receives progress notifications from the trials. This base class ignores them."""
 
     def started(self, stage: str, folder: str) -> None: ...
 
@@ -68,30 +68,31 @@ def try_stages(
     observer: TrialObserver = TrialObserver(),
     cores: int | None = None,
 ) -> Iterator[StageResult]:
-    """What each stage comes to, up to the first that fails. Without `run` only the parsers of known programs are asked.
+    """Yield each stage's trial result, stopping at the first failure.
 
-    The evaluation needs no more than the first model, so it is tried also when another stage fails, and beside the
-    others where a core is free.
+    If `run` is false, no stage runs, and only the command-line options of built-in projects are checked. The evaluation
+    needs only the initial model, so it is tried even if a later stage fails, and runs in parallel with the other stages
+    if there is more than one CPU core.
     """
-    made: dict[str, Path] = {}
+    outputs: dict[str, Path] = {}
 
     def tried(stage: ProjectStage) -> StageResult:
-        # Somebody waits for this run, so it has the priority of other commands.
+        # A user is waiting for this trial, so do not lower its process priority.
         program = replace(stage.program, nice=0)
         if stage.name == SHOW:
-            return _show(stage, program, made["selfplay"], key, place, run=run, interrupted=interrupted)
+            return _show(stage, program, outputs["selfplay"], key, place, run=run, interrupted=interrupted)
         if stage.name == PLAY:
-            return _play(stage, program, made["initial"], key, place, run=run)
-        params, inputs = params_of(stage), inputs_of(stage, project, made)
+            return _play(stage, program, outputs["initial"], key, place, run=run)
+        params, inputs = params_of(stage), inputs_of(stage, project, outputs)
         try:
             trial = Trial(place / stage.name, program, params, inputs, config=key)
             folder = str(trial.folder.path)
             if not run:
-                made[stage.name] = _empty(place / f"{stage.name}.made")
-                # Of the programs of others nobody knows whether they read `--help`, or play.
-                known = not (project.checkout / FILE).exists()
-                made_of = trial.rendered
-                problem = misfit(made_of.argv, python, Path(made_of.cwd), made_of.env) if known else ""
+                outputs[stage.name] = _empty(place / f"{stage.name}.made")
+                # Check only built-in projects: a user's command might ignore `--help` and start working.
+                is_builtin = not (project.checkout / FILE).exists()
+                command = trial.rendered
+                problem = misfit(command.argv, python, Path(command.cwd), command.env) if is_builtin else ""
                 return StageResult(stage.name, stage.template, problem, folder=folder)
             observer.started(stage.name, folder)
             report = trial.run(
@@ -100,34 +101,34 @@ def try_stages(
         except (TrialError, OSError) as error:
             return StageResult(stage.name, stage.template, str(error))
         if report.verdict != "completed":
-            problem = report.error or f"it was {report.verdict}"
+            problem = report.error or f"the trial's outcome was {report.verdict}"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
         if stage.name == "evaluation" and report.match is None:
-            problem = "it does not say who won; `summary` or `outputs` find its wins, losses and draws"
+            problem = "the command reported no match result; set `summary` or `outputs` to read wins, losses and draws"
             return StageResult(stage.name, stage.template, problem, report.seconds, folder=folder)
-        file = made[stage.name] = file_of(stage, report, trial.folder.out)
+        file = outputs[stage.name] = file_of(stage, report, trial.folder.out)
         return StageResult(
             stage.name, stage.template, "", report.seconds, report.counts, report.metrics, folder, str(file)
         )
 
     def seen(stage: ProjectStage) -> StageResult:
-        found = tried(stage)
-        observer.ended(found)
-        return found
+        result = tried(stage)
+        observer.ended(result)
+        return result
 
     evaluation = next(stage for stage in project.stages if stage.name == "evaluation")
-    beside: Future[StageResult] | None = None
+    evaluation_future: Future[StageResult] | None = None
     with ThreadPoolExecutor(1) as pool:
         for stage in project.stages:
             if stage is evaluation:
                 continue
-            yield (found := seen(stage))
-            if found.problem:
+            yield (result := seen(stage))
+            if result.problem:
                 break
             if stage.name == "initial" and (cores or usable_cores()) > 1:
-                beside = pool.submit(seen, evaluation)
-        if "initial" in made and not interrupted():
-            yield beside.result() if beside else seen(evaluation)
+                evaluation_future = pool.submit(seen, evaluation)
+        if "initial" in outputs and not interrupted():
+            yield evaluation_future.result() if evaluation_future else seen(evaluation)
 
 
 def _show(
@@ -140,19 +141,19 @@ def _show(
     run: bool,
     interrupted: Callable[[], bool],
 ) -> StageResult:
-    """What a program comes to that prints a game, here the first one of the selfplay's trial."""
-    began = time.monotonic()
+    """Try the `show` stage on the first game of the self-play trial."""
+    started_at = time.monotonic()
     try:
-        found = show.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
+        positions = show.run(place / SHOW, program, games, key, 1, stage.params, interrupted) if run else ()
     except NotShown as error:
         return StageResult(stage.name, stage.template, str(error), folder=str(place))
-    seconds = round(time.monotonic() - began, 2)
-    return StageResult(stage.name, stage.template, "", seconds, {"positions": len(found)}, file=str(games))
+    seconds = round(time.monotonic() - started_at, 2)
+    return StageResult(stage.name, stage.template, "", seconds, {"positions": len(positions)}, file=str(games))
 
 
 def _play(stage: ProjectStage, program: Template, model: Path, key: str, place: Path, *, run: bool) -> StageResult:
-    """What a program comes to that people play against, here the first moves of a game with itself."""
-    began, moves = time.monotonic(), list[str]()
+    """Try the `play` stage by letting the model play the first moves of a game against itself."""
+    started_at, moves = time.monotonic(), list[str]()
     if run:
         try:
             game = GameProgram(place / PLAY, program, model, key, stage.params)
@@ -164,38 +165,38 @@ def _play(stage: ProjectStage, program: Template, model: Path, key: str, place: 
                 game.wait()
         except (NoTurn, BadMove) as error:
             return StageResult(stage.name, stage.template, str(error), folder=str(place))
-    seconds = round(time.monotonic() - began, 2)
+    seconds = round(time.monotonic() - started_at, 2)
     return StageResult(stage.name, stage.template, "", seconds, {"moves": len(moves)}, file=str(model))
 
 
 def params_of(stage: ProjectStage) -> dict[str, str]:
-    """What its items will have, with the figures of a small run."""
+    """Return the parameters of a stage's work items, with the smaller values for a trial run."""
     players = {"participant_a": "a", "participant_b": "b", "groups": "1"} if stage.name == "evaluation" else {}
     games = {"games": "2"} if stage.name in ("selfplay", "evaluation") else {}
     return {**games, **players, **stage.params, **stage.trial}
 
 
-def inputs_of(stage: ProjectStage, project: Project, made: Mapping[str, Path]) -> dict[str, Path]:
-    """The inputs as the loop will name them."""
-    names = [one.name for one in project.stages]
-    before = names[names.index(stage.name) - 1]
-    games = {f"games-0000{made[before].suffix or '.npz'}": made[before]} if before in made else {}
+def inputs_of(stage: ProjectStage, project: Project, outputs: Mapping[str, Path]) -> dict[str, Path]:
+    """Return a stage's input files under the names that the pipeline gives them."""
+    names = [entry.name for entry in project.stages]
+    previous = names[names.index(stage.name) - 1]
+    games = {f"games-0000{outputs[previous].suffix or '.npz'}": outputs[previous]} if previous in outputs else {}
     match stage.name:
         case "initial":
             return {}
         case "selfplay":
-            return {"model": made["initial"]}
+            return {"model": outputs["initial"]}
         case "evaluation":
-            return {"a": made["initial"], "b": made["initial"]}
-    data = games if before == "selfplay" else {"data": made[before]}
-    return data | ({"init": made["initial"]} if stage.name == "training" else {})
+            return {"a": outputs["initial"], "b": outputs["initial"]}
+    data = games if previous == "selfplay" else {"data": outputs[previous]}
+    return data | ({"init": outputs["initial"]} if stage.name == "training" else {})
 
 
 def file_of(stage: ProjectStage, report: Report, out: Path) -> Path:
-    """What the next stage gets: a model, the games, or the first file that a step made."""
+    """Return the output for the next stage: the model, the game file, or a preprocessing stage's first output."""
     kind = {"initial": "model", "training": "model", "selfplay": "games"}.get(stage.name, "")
-    found = [output.path for output in report.outputs if kind in ("", output.kind)]
-    return out / found[0] if found else out
+    paths = [output.path for output in report.outputs if kind in ("", output.kind)]
+    return out / paths[0] if paths else out
 
 
 def _empty(path: Path) -> Path:
@@ -205,28 +206,28 @@ def _empty(path: Path) -> Path:
 
 
 def misfit(argv: Sequence[str], python: str, cwd: Path, env: Mapping[str, str]) -> str:
-    """What a program's own parser does not take, in a sentence; empty when all fits or there is nobody to ask.
+    """Return an error if a command's argument parser rejects its options, or an empty string.
 
-    It is asked with `--help`, which starts no work. A parser looks at choices before it comes to `--help`, and at
-    unknown options only at its end, so those are looked up in its help. What comes before the Python, such as a shell
-    that starts it, is left out.
+    The check runs the command with `--help`, which starts no work. A parser validates choices before it reaches
+    `--help`, but reports unknown options only at the end, so options are looked up in the help text. Arguments before
+    the Python interpreter, such as a wrapping shell, are omitted. A command that cannot be checked passes.
     """
     if python not in argv:
         return ""
-    asked = list(argv[argv.index(python) :])
-    if len(asked) < 2 or (asked[1].startswith("/") and not asked[1].startswith(str(ADAPTERS))):
-        return ""  # the shell has the command in its script
+    command = list(argv[argv.index(python) :])
+    if len(command) < 2 or (command[1].startswith("/") and not command[1].startswith(str(ADAPTERS))):
+        return ""  # The actual command is inside a shell script.
     try:
-        answer = subprocess.run(
-            [*asked, "--help"], cwd=cwd, env=dict(env), capture_output=True, text=True, errors="replace",
+        result = subprocess.run(
+            [*command, "--help"], cwd=cwd, env=dict(env), capture_output=True, text=True, errors="replace",
             stdin=subprocess.DEVNULL, timeout=ANSWER_S, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
-        return f"it could not be asked for its options: {error}"
-    if answer.returncode:
-        last = answer.stderr.strip().splitlines()[-1:] or [f"it exited with code {answer.returncode}"]
-        return last[0]
-    known = set(_OPTION.findall(answer.stdout))
-    given = [found[0] for word in asked if (found := _OPTION.match(word))]
-    unknown = [option for option in given if known and option not in known]
-    return f"it has no {', '.join(unknown)}" if unknown else ""
+        return f"cannot run the command with --help to check its options: {error}"
+    if result.returncode:
+        last_lines = result.stderr.strip().splitlines()[-1:] or [f"the command exited with code {result.returncode}"]
+        return last_lines[0]
+    supported = set(_OPTION.findall(result.stdout))
+    options = [match[0] for word in command if (match := _OPTION.match(word))]
+    unknown = [option for option in options if supported and option not in supported]
+    return f"the command does not accept {', '.join(unknown)}" if unknown else ""
