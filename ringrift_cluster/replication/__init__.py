@@ -1,9 +1,10 @@
-"""Followers: nodes that do not vote and copy the committed log over HTTP from a voter, or from another follower.
+"""Replication to followers: non-voting nodes that copy the committed Raft log over HTTP from a voter or a follower.
 
     voter or follower                             follower
-    FeedApp    GET /feed/snapshot  -- file -->    FollowerReplica starts from the state in it,
-               GET /feed/entries   -- stream -->  applies the entries and compares the digest after each,
-               POST /propose       <- commands -  waits until it has applied what it proposed
+    FeedApp    GET /feed/snapshot  -- file -->    FollowerReplica loads its initial state from the snapshot,
+               GET /feed/entries   -- stream -->  applies each entry and verifies the resulting state digest,
+               POST /propose       <- commands -  and waits until its own proposals are applied locally
 
-The follower opens all these connections, so it may be behind NAT. Requests for it come through the tunnel, see `relay`.
+The follower opens all of these connections, so it can run behind NAT. It receives requests through the reverse tunnel
+(see `relay`).
 """

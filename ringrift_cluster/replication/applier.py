@@ -1,4 +1,4 @@
-"""Applies the log entries that a voter sends, verifies the digest after each, and knows how old the state is."""
+"""Applies Raft log entries from a voter, verifies the state digest after each, and tracks replication lag."""
 
 from __future__ import annotations
 
@@ -18,34 +18,34 @@ from statemachine.machine import SUPPORTED_FEATURE_LEVEL, StateMachine
 
 log = logging.getLogger(__name__)
 
-#: entries applied before other tasks of the loop get their turn
+#: Number of entries to apply before yielding to other tasks on the event loop.
 _SLICE = 64
 
 
-class StateDiverged(Exception):  # noqa: N818 - names a state of the world
-    """The state here differed from the voter's and was dropped."""
+class StateDiverged(Exception):  # noqa: N818 - describes a condition
+    """The local state differed from the voter's state and was discarded."""
 
 
 class Applier:
-    """The state of a follower. Runs on one event loop."""
+    """Holds and updates a follower's copy of the cluster state. Runs on a single event loop."""
 
     def __init__(self, config: FollowerConfig, clock: Callable[[], float]) -> None:
         self.node_id = config.node_id
-        #: applied entries, for followers of this follower
+        #: Recently applied entries, retained for nodes that replicate from this follower.
         self.entries = EntryBuffer(config.window_entries, config.window_bytes)
         self.snapshot = FollowerSnapshot(config.data_dir, config.snapshot_every_entries)
         self.machine: StateMachine | None = None
         self.cluster_id = ""
-        #: the log is applied up to this index, which may be that of an entry without commands
+        #: Index of the last applied log entry, which may be an entry without commands.
         self.applied = 0
-        #: as the voter said that was heard last
+        #: The status most recently reported by the replication source.
         self.source: SourceStatus | None = None
-        #: why the state can neither be read nor continued
+        #: If set, the reason why the state can be neither read nor updated.
         self.halted: str | None = None
-        #: why the state can be read and not continued
+        #: If set, the reason why the state can still be read but no longer updated.
         self.frozen: str | None = None
         self._clock = clock
-        #: when the state was that of the leader, at the latest
+        #: The latest time at which the local state is known to have matched the leader's state.
         self._fresh_at: float | None = None
         self._divergences = 0
         self._changes = ChangeSignal()
@@ -56,19 +56,19 @@ class Applier:
 
     @property
     def caught_up(self) -> bool:
-        """Whether it has had everything that its voter knew to be committed, since the last snapshot."""
+        """Whether this follower has caught up with its voter's commit index since it last loaded a snapshot."""
         return self._fresh_at is not None
 
     @property
     def age_ms(self) -> int:
-        """How old the state is at most."""
+        """An upper bound on the staleness of the local state, in milliseconds."""
         if self._fresh_at is None:
             return rp.NEVER_MS
         return min(rp.NEVER_MS, max(0, int((self._clock() - self._fresh_at) * 1000)))
 
     @property
     def read_only(self) -> str | None:
-        """Why nothing may be proposed through this node."""
+        """The reason why this node cannot accept writes, or None if it can."""
         if self.frozen is not None or self.machine is None:
             return self.frozen
         level = self.machine.state.cluster.feature_level
@@ -76,14 +76,14 @@ class Applier:
 
     def _too_old(self, level: int) -> str:
         return (
-            f"the cluster is at feature level {level} and {self.node_id} supports {SUPPORTED_FEATURE_LEVEL};"
-            " install the newer release here"
+            f"the cluster is at feature level {level}, but {self.node_id} only supports level"
+            f" {SUPPORTED_FEATURE_LEVEL}; install a newer release on this node"
         )
 
     # Snapshots
 
     def restore(self, machine: StateMachine, cluster_id: str) -> None:
-        """Continue from the state of a snapshot."""
+        """Replace the local state with a state machine loaded from a snapshot."""
         self.machine = machine
         self.cluster_id = cluster_id
         self.applied = machine.index
@@ -92,7 +92,7 @@ class Applier:
         self.notify()
 
     def drop_state(self) -> None:
-        """Forget the state and its file; another snapshot has to follow."""
+        """Discard the local state and its snapshot file. A new snapshot must be loaded afterwards."""
         self.machine = None
         self.snapshot.drop()
         self._fresh_at = None
@@ -100,40 +100,43 @@ class Applier:
         self.notify()
 
     async def stored_snapshot(self, max_behind: int, voters: tuple[str, ...]) -> StoredSnapshot:
-        """The own snapshot file. A new one is written if it is older, or if the entries after it are no longer kept.
+        """Return this follower's snapshot file, writing a new one first if necessary.
 
-        Raises Stale, Halted.
+        A new file is needed if the current one is more than `max_behind` entries old, or if the entries after it are no
+        longer buffered. Raises Stale or Halted.
         """
         machine = self.require_machine()
-        oldest = machine.index - max_behind
+        min_index = machine.index - max_behind
         latest = self.snapshot.latest
-        if latest is None or latest.index < oldest or self.entries.since(latest.index, 1) is None:
+        if latest is None or latest.index < min_index or self.entries.since(latest.index, 1) is None:
             await self.snapshot.save(machine, self.cluster_id, voters)
             latest = self.snapshot.latest
-        if latest is None or latest.index < oldest:
-            raise rp.Stale(self.snapshot.error or f"{self.node_id} is taking a new snapshot itself")
+        if latest is None or latest.index < min_index:
+            raise rp.Stale(self.snapshot.error or f"{self.node_id} is itself fetching a new snapshot")
         return latest
 
     # Entries
 
     async def apply(self, received: ReceivedBatch, voter: str) -> None:
-        """Apply a message of a voter.
+        """Apply a batch of entries received from a voter.
 
-        Raises VoterFailed, PositionRefused, and StateDiverged when the state had to be dropped.
+        Raises VoterFailed, PositionRefused, or StateDiverged if the local state had to be discarded.
         """
         machine, source = self.require_machine(), received.batch.source
         if source.cluster_id != self.cluster_id:
-            raise PositionRefused(OTHER_CLUSTER, f"{voter} is of cluster {source.cluster_id}")
+            raise PositionRefused(OTHER_CLUSTER, f"{voter} belongs to a different cluster ({source.cluster_id})")
         await self._apply_entries(machine, received.batch.frames, voter)
         if self.stopped:
             return
         if machine.index != source.index:
-            raise VoterFailed(f"voter {voter} sent the entries up to {machine.index} and says {source.index}")
+            raise VoterFailed(
+                f"voter {voter} sent entries up to index {machine.index} but reported index {source.index}"
+            )
         if machine.chain != source.chain:
             self._diverged(machine.index, voter)
         self.applied = max(self.applied, source.through)
-        for left in sorted(set(self.source.voters if self.source else ()).difference(source.voters)):
-            log.info("event=voter_left voter=%s reason=%s", left, "the log says that it votes no longer")
+        for removed_voter in sorted(set(self.source.voters if self.source else ()).difference(source.voters)):
+            log.info("event=voter_left voter=%s reason=%s", removed_voter, "removed from the Raft configuration")
         self.source = source
         if self.applied >= source.commit:
             fresh_at = received.read_at_s - source.contact_age_ms / 1000
@@ -144,7 +147,7 @@ class Applier:
     async def _apply_entries(self, machine: StateMachine, frames: Sequence[Frame], voter: str) -> None:
         for count, frame in enumerate(frames, 1):
             if frame.index <= machine.index:
-                raise VoterFailed(f"voter {voter} sent entry {frame.index} after {machine.index}")
+                raise VoterFailed(f"voter {voter} sent entry {frame.index} out of order, after entry {machine.index}")
             try:
                 machine.apply(frame.index, frame.term, frame.entry)
             except Halt as halt:
@@ -163,17 +166,17 @@ class Applier:
         log.error("event=chain_mismatch index=%d voter=%s times=%d", index, voter, self._divergences)
         if self._divergences >= 2:
             self.halted = (
-                f"after entry {index} the state of {self.node_id} differed from that of voter {voter}, for the"
-                " second time; run the same release here as on the voters and start the node again"
+                f"the state of {self.node_id} diverged for the second time, from voter {voter} at entry {index};"
+                " install the same release as the voters on this node and restart it"
             )
         self.drop_state()
-        raise StateDiverged(f"after entry {index} the state differs from that of voter {voter}")
+        raise StateDiverged(f"the local state diverged from voter {voter} at entry {index}")
 
     def _stop(self, machine: StateMachine, reason: str) -> None:
-        """An entry cannot be applied: the state stays readable if a newer release could apply it."""
+        """Stop at an entry that cannot be applied. The state stays readable if the entry needs a newer release."""
         level = machine.state.cluster.feature_level
         if level > SUPPORTED_FEATURE_LEVEL:
-            self.frozen = f"{self._too_old(level)}; the state here stays at entry {machine.index}"
+            self.frozen = f"{self._too_old(level)}; replication is stopped at entry {machine.index}"
         else:
             self.halted = f"{self.node_id} stopped at entry {machine.index}: {reason}"
         log.error("event=feed_stopped reason=%s", self.frozen or self.halted)
@@ -186,24 +189,24 @@ class Applier:
     # Readers
 
     def require_machine(self) -> StateMachine:
-        """The machine. Raises Halted, and Stale when there is none yet."""
+        """Return the state machine. Raises Halted, or Stale if no snapshot has been loaded yet."""
         if self.halted is not None:
             raise rp.Halted(self.halted)
         if self.machine is None:
-            raise rp.Stale(f"{self.node_id} has no state yet; it is taking a snapshot from a voter")
+            raise rp.Stale(f"{self.node_id} has no cluster state yet; it is fetching a snapshot from a voter")
         return self.machine
 
     def notify(self) -> None:
-        """Wake everyone who waits for a change here, and the followers of this follower."""
+        """Wake the tasks that are waiting for a state change, including streams to downstream followers."""
         self._changes.notify()
         self.entries.wake()
 
     async def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Wait for a condition on this state; False when the time is over. Raises Halted."""
+        """Wait until `condition` is true, and return False on timeout. Raises Halted."""
 
-        def holds() -> bool:
+        def check_condition() -> bool:
             if self.halted is not None:
                 raise rp.Halted(self.halted)
             return condition()
 
-        return await self._changes.wait_until(holds, seconds)
+        return await self._changes.wait_until(check_condition, seconds)

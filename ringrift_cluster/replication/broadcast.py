@@ -1,12 +1,12 @@
-"""`Broadcast`: encodes each part of the log once and writes it to all followers of this node; who is too far behind
-fetches a snapshot.
+"""`Broadcast`: encodes each batch of Raft log entries once and writes it to all followers of this node.
 
-    new follower --> alone: messages from its own position on, at its own pace
-                         |  has everything                ^  reads too slowly
+    new follower --> catch-up mode: receives entries from its own log position, at its own pace
+                         |  caught up                     ^  reads too slowly
                          v                                |
-                     together: one task writes the same bytes to all
+                     broadcast group: one task writes the same bytes to all members
 
-A slow follower costs no memory beyond its connection's buffer and one message. Runs on one event loop.
+A follower that is too far behind must fetch a snapshot. A slow follower uses no memory beyond its connection buffer
+and one message. This module runs on a single event loop.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ log = logging.getLogger(__name__)
 
 Send = Callable[[dict[str, Any]], Awaitable[None]]
 
-#: key in the extensions of an ASGI scope: a function that tells if the follower's token is valid
-TOKEN_VALID = "ringrift.admitted"  # noqa: S105 - a key
+#: Key in the ASGI scope extensions for a function that returns whether the follower's token is still valid.
+TOKEN_VALID = "ringrift.admitted"  # noqa: S105 - a dictionary key, not a secret
 
-#: followers that are written to before other tasks of the loop get their turn
+#: Number of followers to write to before yielding to other tasks on the event loop.
 _SLICE = 64
-#: pause after writing, as a multiple of the time that writing took: other tasks need the loop too
+#: Delay after a broadcast, as a multiple of its duration, so that other tasks on the event loop can run.
 _PAUSE_FACTOR = 4
-#: entries read from the log at once
+#: Maximum number of entries fetched in one read of the log.
 _ENTRIES = 1000
 
 
@@ -49,7 +49,7 @@ class ChangeSignal:
         changed.set()
 
     async def wait_until(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Wait until the condition holds; False when the time is over. Raises what the condition raises."""
+        """Wait until `condition` is true, and return False on timeout. Exceptions from `condition` propagate."""
         try:
             async with asyncio.timeout(max(0.0, seconds)):
                 while not condition():
@@ -60,14 +60,14 @@ class ChangeSignal:
 
 
 class BodyWriter(Protocol):
-    """The connection of one follower, written to without waiting."""
+    """A non-blocking writer for the connection to one follower."""
 
     def write_body(self, body: bytes) -> None:
-        """The next part of the answer's body."""
+        """Write the next chunk of the response body."""
 
     @property
     def full(self) -> bool:
-        """Whether the follower has not read what was written before."""
+        """Whether the write buffer is full because the follower has not read the earlier data."""
 
     @property
     def closed(self) -> bool: ...
@@ -75,7 +75,7 @@ class BodyWriter(Protocol):
 
 @dataclass(slots=True, eq=False)
 class FollowerStream:
-    """One follower's stream, and the position up to which it was written."""
+    """The replication stream to one follower, and the log position that it has reached."""
 
     writer: BodyWriter
     token_valid: Callable[[], bool]
@@ -83,15 +83,15 @@ class FollowerStream:
     cluster: str
     index: int
     chain: bytes
-    #: while it is written to together with others: done when it is alone again
+    #: Set when the stream joins the broadcast group, and resolved when it leaves the group.
     released: asyncio.Future[None] | None = None
 
 
 class Broadcast:
-    """Writes the log of one source to its followers.
+    """Streams the Raft log of one replica to its followers.
 
-    An entry after a quiet moment leaves at once; those of the next moment are held together and leave as one message.
-    The moment grows with the followers, `each_s` for each up to `moment_s`.
+    The first entry after an idle period is sent immediately. Later entries are collected for a batching delay and sent
+    as one message. The delay is `each_s` per follower, up to a maximum of `moment_s`.
     """
 
     def __init__(
@@ -102,7 +102,7 @@ class Broadcast:
         self._moment_s = moment_s
         self._beat_s = beat_s
         self._clock = clock
-        #: all of these are at `_index`, or are just being written to
+        #: The broadcast group. Every member is at `_index`, or is about to receive the message that takes it there.
         self._together: dict[FollowerStream, None] = {}
         self._index = 0
         self._chain = b""
@@ -111,19 +111,19 @@ class Broadcast:
         self._pause_s = 0.0
         self._writer: asyncio.Task[None] | None = None
         self._changes = ChangeSignal()
-        #: entries were applied since the writer last read
+        #: Whether entries have been applied since the writer task last read the log.
         self._has_news = False
         self._ticket: int | None = None
         self._closed = False
 
     def open(self) -> None:
-        """Subscribe to the log, when the first stream begins."""
+        """Subscribe to newly applied entries. Called when a stream starts; only the first call has an effect."""
         if self._ticket is None and not self._closed:
             loop = asyncio.get_running_loop()
             self._ticket = self._source.subscribe(lambda: self._applied(loop))
 
     def close(self) -> None:
-        """End all streams."""
+        """Close all streams."""
         self._closed = True
         if self._ticket is not None:
             self._source.unsubscribe(self._ticket)
@@ -132,59 +132,62 @@ class Broadcast:
         self._changes.notify()
 
     def _ended(self, stream: FollowerStream) -> bool:
-        """Whether a stream has to end: its time or its token has ended, or a side is closed."""
+        """Return whether a stream must end because it expired, its token is invalid, or either side has closed."""
         return self._closed or stream.writer.closed or self._clock() >= stream.ends_at_s or not stream.token_valid()
 
-    # One follower alone
+    # Catch-up mode: serving one follower individually
 
     def next_message(self, stream: FollowerStream) -> tuple[bytes, bool]:
-        """The next message for a follower that is alone, and whether it has entries. Raises Problem."""
+        """Return the next message for a follower in catch-up mode and whether it contains entries. Raises Problem."""
         status = self._source.status()
         if status.halted:
             raise Problem("halted", status.halted)
         if not _same(stream.cluster, status.cluster_id):
-            raise Problem(protocol.OTHER_CLUSTER, f"this is cluster {status.cluster_id}, not {stream.cluster}")
-        found = following(self._source, stream.index, stream.chain)
+            raise Problem(
+                protocol.OTHER_CLUSTER, f"this node belongs to cluster {status.cluster_id}, not {stream.cluster}"
+            )
+        available = following(self._source, stream.index, stream.chain)
         if self._together:
-            # Up to the position of the others: after that it is written to together with them.
-            found = [entry for entry in found if entry.index <= self._index]
-        entries, index, chain = self._fill_message(found, stream.index, stream.chain)
+            # Stop at the position of the broadcast group so that the follower can join the group.
+            available = [entry for entry in available if entry.index <= self._index]
+        entries, index, chain = self._fill_message(available, stream.index, stream.chain)
         stream.index, stream.chain = index, chain
         return self._message(status, entries, index, chain), bool(entries)
 
     async def serve(self, stream: FollowerStream, first: bytes, send: Send) -> None:
-        """Write `first` and everything after it until the stream ends. The caller completes the response."""
+        """Send the message `first` and all later messages until the stream ends. The caller completes the response."""
         try:
-            message, news = first, True
+            message, should_send = first, True
             while True:
-                if news:
+                if should_send:
                     await send(_body_event(message))
-                # Once this returns, the follower has read nearly everything.
+                # The empty write blocks until the follower has read most of the buffered data.
                 await send(_body_event(b""))
                 if self._ended(stream):
                     return
-                message, news = self.next_message(stream)
-                if news:
+                message, should_send = self.next_message(stream)
+                if should_send:
                     continue
                 if self._may_join(stream):
                     await self._join(stream)
                     continue
-                # It is ahead of this node, or of the others for a moment. If that lasts, it gets an empty message.
-                news = not await self._changed(stream)
-                if news:
+                # The follower is ahead of this node or, briefly, of the broadcast group. If that persists, send a
+                # keepalive.
+                should_send = not await self._changed(stream)
+                if should_send:
                     message, _ = self.next_message(stream)
-        except Problem as lost:
-            log.info("event=stream_ended code=%s reason=%s", lost.code, lost)
+        except Problem as problem:
+            log.info("event=stream_ended code=%s reason=%s", problem.code, problem)
         finally:
             self._together.pop(stream, None)
 
     async def _changed(self, stream: FollowerStream) -> bool:
-        """Wait until there may be a new message; False after a beat without one."""
-        at = self._index
+        """Wait until a new message may be available. Return False if the keepalive interval passes first."""
+        initial_index = self._index
         if not self._together:
             self._has_news = False
         return await self._changes.wait_until(
-            lambda: self._closed or self._index != at or self._may_join(stream), self._beat_s
+            lambda: self._closed or self._index != initial_index or self._may_join(stream), self._beat_s
         )
 
     def _may_join(self, stream: FollowerStream) -> bool:
@@ -193,7 +196,7 @@ class Broadcast:
         return stream.index <= self._source.status().applied
 
     def _join(self, stream: FollowerStream) -> asyncio.Future[None]:
-        """Write to a follower together with the others from here on; done when it is alone again."""
+        """Add a stream to the broadcast group, and return a future that resolves when the stream leaves the group."""
         if not self._together:
             self._index, self._chain, self._through = stream.index, stream.chain, 0
             self._written_s = self._clock()
@@ -204,24 +207,24 @@ class Broadcast:
             self._writer.add_done_callback(self._writer_ended)
         return released
 
-    # All together
+    # Broadcast group: serving all caught-up followers
 
     def _writer_ended(self, writer: asyncio.Task[None]) -> None:
-        """After an unexpected error all streams end, and the followers open new ones."""
+        """Close all streams if the writer task failed unexpectedly. The followers then reconnect."""
         failure = None if writer.cancelled() else writer.exception()
         if failure is not None:
             log.error("event=feed_writer_failed", exc_info=failure)
             self.close()
 
     def _applied(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Called from the applying thread, which may outlive the loop."""
+        """Signal that entries were applied. Called from the thread that applies them, which may outlive the loop."""
         if self._has_news:
             return
         self._has_news = True
         try:
             loop.call_soon_threadsafe(self._changes.notify)
         except RuntimeError:
-            return  # the loop is closed: nobody listens any more
+            return  # The event loop is closed, so there are no tasks to notify.
 
     async def _write(self) -> None:
         while self._together:
@@ -230,14 +233,14 @@ class Broadcast:
             )
             if self._has_news:
                 await asyncio.sleep(max(0.0, self._written_s + self._pause_s - self._clock()))
-            # Reset before the log is read, so that later entries set it again.
+            # Clear the flag before reading the log, so that entries applied later set it again.
             self._has_news = False
             await self._release_ended()
             await self._write_new()
             self._changes.notify()
 
     async def _release_ended(self) -> None:
-        """Once per beat, release the streams whose time or token has ended."""
+        """Remove expired or unauthorized streams from the broadcast group, at most once per keepalive interval."""
         now = self._clock()
         if now - self._checked_s < self._beat_s:
             return
@@ -249,44 +252,44 @@ class Broadcast:
                 await asyncio.sleep(0)
 
     async def _write_new(self) -> None:
-        """Write new entries, or a message without entries once per beat."""
-        took_s = 0.0
-        more = True
-        while more and self._together:
+        """Broadcast new entries, or an empty message if the keepalive interval has passed."""
+        elapsed_s = 0.0
+        has_more = True
+        while has_more and self._together:
             status = self._source.status()
-            found = self._source.feed_since(self._index, _ENTRIES)
+            available = self._source.feed_since(self._index, _ENTRIES)
             cluster = next(iter(self._together)).cluster
-            if found is None or status.halted or not _same(cluster, status.cluster_id):
-                # Each one alone gets the answer that fits its position.
+            if available is None or status.halted or not _same(cluster, status.cluster_id):
+                # Return all streams to catch-up mode, where each is handled according to its own position.
                 self._release_all()
                 return
-            entries, index, chain = self._fill_message(found, self._index, self._chain)
-            more = len(entries) < len(found) or len(found) == _ENTRIES
+            entries, index, chain = self._fill_message(available, self._index, self._chain)
+            has_more = len(entries) < len(available) or len(available) == _ENTRIES
             if not entries and status.applied <= self._through and self._clock() < self._written_s + self._beat_s:
                 break
             message = self._message(status, entries, index, chain)
-            before, self._index, self._chain, self._through = self._index, index, chain, status.applied
+            previous_index, self._index, self._chain, self._through = self._index, index, chain, status.applied
             self._written_s = self._clock()
-            took_s += await self._write_to_all(message, before)
-        self._pause_s = max(min(len(self._together) * self._each_s, self._moment_s), _PAUSE_FACTOR * took_s)
+            elapsed_s += await self._write_to_all(message, previous_index)
+        self._pause_s = max(min(len(self._together) * self._each_s, self._moment_s), _PAUSE_FACTOR * elapsed_s)
 
-    async def _write_to_all(self, message: bytes, before: int) -> float:
-        """Write a message to all that are at `before`; returns the seconds that it took."""
+    async def _write_to_all(self, message: bytes, previous_index: int) -> float:
+        """Write a message to the group members that are at the previous index, and return the seconds spent."""
         index, chain = self._index, self._chain
-        took_s, began_s = 0.0, self._clock()
+        elapsed_s, started_s = 0.0, self._clock()
         for count, stream in enumerate(list(self._together), 1):
             writer = stream.writer
-            if stream.index == before and stream in self._together:
+            if stream.index == previous_index and stream in self._together:
                 if writer.full or writer.closed:
                     self._release(stream)
                 else:
                     writer.write_body(message)
                     stream.index, stream.chain = index, chain
             if count % _SLICE == 0:
-                took_s += self._clock() - began_s
+                elapsed_s += self._clock() - started_s
                 await asyncio.sleep(0)
-                began_s = self._clock()
-        return took_s + self._clock() - began_s
+                started_s = self._clock()
+        return elapsed_s + self._clock() - started_s
 
     def _release(self, stream: FollowerStream) -> None:
         del self._together[stream]
@@ -300,21 +303,21 @@ class Broadcast:
     # Messages
 
     def _fill_message(
-        self, found: Sequence[AppliedEntry], index: int, chain: bytes
+        self, entries: Sequence[AppliedEntry], index: int, chain: bytes
     ) -> tuple[Sequence[AppliedEntry], int, bytes]:
-        """As many entries as fit into one message, and the position after them."""
+        """Return as many entries as fit in one message, followed by the log index and digest after them."""
         size = 0
-        for count, entry in enumerate(found):
+        for count, entry in enumerate(entries):
             size += len(entry.entry)
             if count and size > protocol.PIECE_BYTES:
-                found = found[:count]
+                entries = entries[:count]
                 break
-        return found, *((found[-1].index, found[-1].chain) if found else (index, chain))
+        return entries, *((entries[-1].index, entries[-1].chain) if entries else (index, chain))
 
     def _message(self, status: ReplicaStatus, entries: Sequence[AppliedEntry], index: int, chain: bytes) -> bytes:
-        # The status was read first, so the buffer has everything that it calls applied.
+        # `status` was read before the buffer, so the buffer contains every entry up to `status.applied`.
         complete = not self._source.feed_since(index, 1)
-        standing = SourceStatus(
+        source_status = SourceStatus(
             cluster_id=status.cluster_id,
             node_id=status.node_id,
             leader_id=status.leader_id,
@@ -328,27 +331,31 @@ class Broadcast:
             chain=chain,
         )
         return protocol.encode_message(
-            StreamBatch(standing, [Frame(e.index, e.term, e.entry, e.chain) for e in entries])
+            StreamBatch(source_status, [Frame(e.index, e.term, e.entry, e.chain) for e in entries])
         )
 
 
 def following(source: FeedSource, index: int, chain: bytes) -> Sequence[AppliedEntry]:
-    """Entries after a position, oldest first. Raises Problem."""
-    found = source.feed_since(index - 1, _ENTRIES) if index > 0 else None
-    if found and found[0].index == index:
-        if found[0].chain != chain:
-            raise Problem(protocol.OTHER_HISTORY, f"entry {index} left another digest here; take a snapshot")
-        found = found[1:] or source.feed_since(index, _ENTRIES)
+    """Return the entries after a log position, oldest first. Raises Problem if the follower needs a snapshot."""
+    entries = source.feed_since(index - 1, _ENTRIES) if index > 0 else None
+    if entries and entries[0].index == index:
+        if entries[0].chain != chain:
+            raise Problem(
+                protocol.OTHER_HISTORY, f"the state digest at entry {index} differs on this node; fetch a snapshot"
+            )
+        entries = entries[1:] or source.feed_since(index, _ENTRIES)
     else:
-        found = source.feed_since(index, _ENTRIES)
-    if found is None:
-        raise Problem(protocol.FELL_OUT, f"what came after entry {index} is no longer kept; take a snapshot")
-    return found
+        entries = source.feed_since(index, _ENTRIES)
+    if entries is None:
+        raise Problem(
+            protocol.FELL_OUT, f"the log entries after index {index} are no longer retained; fetch a snapshot"
+        )
+    return entries
 
 
-def _same(cluster: str, here: str) -> bool:
-    """Whether two ids may be of one cluster; one that is not known yet fits all."""
-    return not cluster or not here or cluster == here
+def _same(cluster: str, local_cluster: str) -> bool:
+    """Return whether two cluster IDs are compatible. An empty ID is not yet known and matches any ID."""
+    return not cluster or not local_cluster or cluster == local_cluster
 
 
 def _body_event(body: bytes) -> dict[str, Any]:

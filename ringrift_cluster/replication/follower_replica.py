@@ -1,7 +1,7 @@
-"""`FollowerReplica`: a copy of the replicated state on a node that does not vote.
+"""`FollowerReplica`: a copy of the replicated state on a non-voting node. It is built from two components:
 
-VoterClient   chooses a voter, streams its log; a `Voters`, which sends it commands
-Applier       applies the entries, verifies the digest after each, keeps a snapshot file
+VoterClient   chooses a voter, streams the Raft log from it, and sends commands to it
+Applier       applies the entries, verifies the state digest after each, and maintains a snapshot file
 """
 
 from __future__ import annotations
@@ -35,18 +35,19 @@ log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-#: voters that failed one after the other before that is worth a warning
+#: Number of consecutive failed replication attempts after which a warning is logged.
 WARN_AFTER_FAILURES = 5
 
 
 class VoterWithoutLeader(VoterFailed):
-    """The voter answers and has heard no leader for too long."""
+    """The voter is reachable but has had no contact with a leader for too long."""
 
 
 class FollowerReplica:
-    """Follows the log of one voter at a time, and implements `Replica`.
+    """Implements `Replica` by replicating the Raft log from one voter at a time.
 
-    Everything happens on the event loop that started it; its methods may be awaited on any loop of the process.
+    All work runs on the event loop that started the replica, but its methods may be awaited from any event loop in the
+    process.
     """
 
     def __init__(
@@ -65,17 +66,17 @@ class FollowerReplica:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
         self._needs_snapshot = True
-        #: no stream has continued from the last snapshot yet
+        #: True until a stream has successfully continued from the most recently fetched snapshot.
         self._snapshot_untried = False
-        #: attempts that failed since a voter that hears its leader was streamed from
+        #: Number of failed attempts since the last message from a voter that was in contact with a leader.
         self.failures = 0
         self.snapshots_taken = 0
-        #: why a voter was left the last time
+        #: The reason for the most recent switch to another voter.
         self.last_error = ""
 
     @classmethod
     async def start(cls, config: FollowerConfig, http: httpx.AsyncClient, **options: Any) -> Self:
-        """Load the snapshot on disk and begin to follow; ready once a first message was applied."""
+        """Load the local snapshot and start replicating. The replica is ready once it has caught up with a voter."""
         replica = cls(config, http, **options)
         replica._loop = asyncio.get_running_loop()
         await replica._load_snapshot()
@@ -84,47 +85,47 @@ class FollowerReplica:
         return replica
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        """An unexpected error halts the replica, which makes it visible."""
+        """Halt the replica if the replication task failed unexpectedly, so that the failure is visible."""
         failure = None if task.cancelled() else task.exception()
         if failure is not None:
-            reason = f"the feed of {self.config.node_id} failed: {type(failure).__name__}: {failure}"
+            reason = f"replication to {self.config.node_id} failed: {type(failure).__name__}: {failure}"
             log.error("event=feed_failed reason=%s", reason, exc_info=failure)
             self.applier.halt(reason)
 
-    # Following: a snapshot where there is no state, then one stream after another
+    # Replication: fetch a snapshot if there is no local state, then stream log entries
 
     async def _load_snapshot(self) -> None:
-        found = await self.applier.snapshot.load()
-        if found is not None:
-            stored, machine = found
+        loaded = await self.applier.snapshot.load()
+        if loaded is not None:
+            stored, machine = loaded
             self.applier.restore(machine, stored.cluster_id)
             self._needs_snapshot = False
             self._update_voters()
             log.info("event=resumed index=%d cluster=%s", stored.index, stored.cluster_id)
 
     async def _follow(self) -> None:
-        """Keep the state up to date until it cannot be continued. A voter that fails is left for the next one."""
+        """Replicate until the state halts or freezes, switching to the next voter whenever the current one fails."""
         applier = self.applier
         while not applier.stopped:
             try:
                 if self._needs_snapshot:
                     await self._fetch_snapshot()
                 await self._stream()
-            except PositionRefused as refused:
-                log.warning("event=position_refused code=%s reason=%s", refused.code, refused)
+            except PositionRefused as rejection:
+                log.warning("event=position_refused code=%s reason=%s", rejection.code, rejection)
                 self._needs_snapshot = True
-                if refused.code != FELL_OUT:
+                if rejection.code != FELL_OUT:
                     applier.drop_state()
                 if self._snapshot_untried:
-                    # This voter's snapshot is older than the entries it still keeps: ask another one, after a pause.
-                    await self._back_off(str(refused))
+                    # The voter no longer has the entries that follow its own snapshot. Wait, then try another voter.
+                    await self._back_off(str(rejection))
             except StateDiverged:
                 self._needs_snapshot = True
-                # This voter may be the one that is wrong, so the next snapshot comes from another one.
+                # The voter's state may be the incorrect one, so fetch the next snapshot from another voter.
                 self.voters.rotate()
             except TokenEnded as error:
                 log.error("event=shut_out reason=%s", error)
-                applier.halt(f"{self.config.node_id}: {error}; give this node a new token and start it again")
+                applier.halt(f"{self.config.node_id}: {error}; give this node a new token and restart it")
             except VoterWithoutLeader as error:
                 await self._back_off(str(error))
             except (VoterFailed, SnapshotDamaged) as error:
@@ -132,17 +133,17 @@ class FollowerReplica:
                 await self._back_off(str(error))
             except OSError as error:
                 folder = applier.snapshot.path.parent
-                await self._back_off(f"{folder} cannot be written: {trouble_with(folder, error)}")
+                await self._back_off(f"cannot write to {folder}: {trouble_with(folder, error)}")
 
     async def _back_off(self, reason: str) -> None:
-        """Change to the next voter, after a pause that grows with the failures."""
+        """Switch to the next voter and wait for a delay that increases with the number of consecutive failures."""
         self.last_error = reason
-        left = self.voters.current
+        previous_voter = self.voters.current
         self.voters.rotate()
         self.applier.notify()
         self.failures += 1
         level = logging.INFO if self.failures < WARN_AFTER_FAILURES else logging.DEBUG
-        log.log(level, "event=source_left voter=%s next=%s reason=%s", left, self.voters.current, reason)
+        log.log(level, "event=source_left voter=%s next=%s reason=%s", previous_voter, self.voters.current, reason)
         if self.failures == WARN_AFTER_FAILURES:
             log.warning("event=feed_waits failures=%d reason=%s", self.failures, reason)
         backoff = Backoff(self.config.backoff_s, self.config.backoff_cap_s)
@@ -163,7 +164,7 @@ class FollowerReplica:
         log.info("event=bootstrapped index=%d voter=%s", stored.index, self.voters.current)
 
     async def _stream(self) -> None:
-        """Apply what one voter sends, until the time of the stream is over or another voter is the better one."""
+        """Apply entries from the current voter until the stream expires or another voter is selected."""
         applier, voter, config = self.applier, self.voters.current, self.config
         machine = applier.require_machine()
         seconds = config.stream_s * self._rng.uniform(0.8, 1.0)
@@ -177,35 +178,35 @@ class FollowerReplica:
                 self._update_voters()
                 age_ms = received.batch.source.contact_age_ms
                 if age_ms > config.leave_after_s * 1000:
-                    span = "since it started" if age_ms >= NEVER_MS else f"for {age_ms / 1000:.0f} s"
-                    raise VoterWithoutLeader(f"voter {voter} has heard no leader {span}")
+                    duration = "since it started" if age_ms >= NEVER_MS else f"for {age_ms / 1000:.0f} s"
+                    raise VoterWithoutLeader(f"voter {voter} has had no contact with a leader {duration}")
                 if self.failures >= WARN_AFTER_FAILURES:
                     log.warning("event=feed_resumed voter=%s failures=%d", voter, self.failures)
                 self.failures = 0
                 if self.voters.current != voter:
-                    return  # it was removed from the voters
+                    return  # The voter was removed from the cluster's voters.
 
     def _update_voters(self) -> None:
-        own = self.config.node_id
+        local_node_id = self.config.node_id
         urls = urls_in_log(self.applier.require_machine().state)
-        self.voters.update_addresses({name: url for name, url in urls.items() if name != own})
+        self.voters.update_addresses({name: url for name, url in urls.items() if name != local_node_id})
 
     @property
     def _trouble(self) -> str:
-        """Why no voter is streamed from."""
+        """The reason why replication is failing, or an empty string if it is working."""
         return self.last_error if self.failures else ""
 
     async def snapshot_file(self, max_behind: int = 5_000) -> StoredSnapshot:
-        """The own snapshot file, at most so many entries old, with the entries after it still kept.
+        """Return a local snapshot file that is at most `max_behind` entries old and whose later entries are buffered.
 
-        Raises Stale, Halted.
+        Raises Stale or Halted.
         """
         return await self._on_own_loop(lambda: self.applier.stored_snapshot(max_behind, self.status().voters))
 
-    # `Replica`
+    # Implementation of `Replica`
 
     async def propose(self, commands: Sequence[bytes], *, timeout_s: float = 10.0) -> Proposed:
-        """Commit through a voter and wait until the outcome is applied here too. Raises ReplicaError."""
+        """Commit commands through a voter and wait until they are also applied locally. Raises ReplicaError."""
         return await self._on_own_loop(lambda: self._propose(commands, timeout_s))
 
     async def _propose(self, commands: Sequence[bytes], timeout_s: float) -> Proposed:
@@ -217,7 +218,7 @@ class FollowerReplica:
             raise rp.ReadOnly(read_only)
         deadline = self._clock() + timeout_s
         proposed = await self.voters.propose(commands, timeout_s)
-        # What was answered here can be read here. The outcome is certain even when the feed is late.
+        # Wait so that clients can read their own writes on this node. The commit stands even if this wait times out.
         await applier.wait_until(lambda: applier.applied >= proposed.index, deadline - self._clock())
         return proposed
 
@@ -229,7 +230,7 @@ class FollowerReplica:
         at_least: int = 0,
         wait_s: float = 0.0,
     ) -> Read[T]:
-        """Run a short pure query on the applied state. Raises Stale, NoLeader, Busy, Halted."""
+        """Run a short, side-effect-free query on the applied state. Raises Stale, NoLeader, Busy or Halted."""
         return await self._on_own_loop(lambda: self._read(query, consistency, at_least, wait_s))
 
     async def _read(
@@ -242,61 +243,62 @@ class FollowerReplica:
             try:
                 barrier = await self.voters.propose((), wait_s)
             except rp.OutcomeUnknown as error:
-                raise rp.Stale(f"no leader confirmed the view in time: {error}") from error
+                raise rp.Stale(f"no leader confirmed the linearizable read in time: {error}") from error
             at_least = max(at_least, barrier.index)
             wait_s = deadline - self._clock()
         fresh = consistency is Consistency.FRESH
 
-        def holds() -> bool:
-            there = applier.machine is not None and applier.applied >= at_least
-            return there and (not fresh or applier.age_ms <= self.config.fresh_s * 1000)
+        def is_readable() -> bool:
+            is_applied = applier.machine is not None and applier.applied >= at_least
+            return is_applied and (not fresh or applier.age_ms <= self.config.fresh_s * 1000)
 
-        if not await applier.wait_until(holds, wait_s):
+        if not await applier.wait_until(is_readable, wait_s):
             if applier.machine is None and applier.halted is None and self._trouble:
-                raise rp.Stale(f"{self.config.node_id} has no state yet: {self._trouble}")
+                raise rp.Stale(f"{self.config.node_id} has no cluster state yet: {self._trouble}")
             applier.require_machine()
             if applier.applied < at_least:
                 raise rp.Stale(
-                    f"entry {at_least} is not applied here yet; {self.config.node_id} is at {applier.applied}"
+                    f"{self.config.node_id} has not applied log entry {at_least} yet; it is at entry {applier.applied}"
                 )
             raise rp.Stale(
-                f"the view of {self.config.node_id} is {applier.age_ms / 1000:.1f} s old;"
-                f" a fresh one wants {self.config.fresh_s:g} s"
+                f"the cluster state on {self.config.node_id} is {applier.age_ms / 1000:.1f} s old;"
+                f" a fresh read allows at most {self.config.fresh_s:g} s"
             )
         return Read(query(applier.require_machine().state), applier.applied)
 
     async def wait_for(self, index: int, timeout_s: float) -> int:
-        """Wait until `index` is applied or the time is over; returns the applied index. Raises Halted."""
+        """Wait until `index` is applied or the timeout expires, and return the applied index. Raises Halted."""
         await self._on_own_loop(lambda: self.applier.wait_until(lambda: self.applier.applied >= index, timeout_s))
         return self.applier.applied
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the replication metrics of this follower."""
         return {"feed_snapshots_taken_total": self.snapshots_taken}
 
     async def record(self, beat: Beat, timeout_s: float = 10.0) -> int:
-        """Send a heartbeat to a voter; returns the index at which it was applied. Raises ReplicaError, Refused.
+        """Send a heartbeat to a voter and return the log index at which it was applied.
 
-        One that stands still raises Halted: its jobs are not told what the cluster decides, so their leases must
-        end. One that may only read goes on beating, so that what it runs is not lost.
+        A follower that has stopped applying entries raises Halted: its jobs no longer receive the cluster's decisions,
+        so their leases must expire. A follower that is only read-only keeps sending heartbeats so that its running jobs
+        are not lost. Also raises ReplicaError or Refused.
         """
         return await self._on_own_loop(lambda: self._record(beat, timeout_s))
 
     async def _record(self, beat: Beat, timeout_s: float) -> int:
-        stopped = self.applier.halted or self.applier.frozen
-        if stopped is not None:
-            raise rp.Halted(stopped)
+        stop_reason = self.applier.halted or self.applier.frozen
+        if stop_reason is not None:
+            raise rp.Halted(stop_reason)
         return await self.voters.heartbeat(beat, timeout_s)
 
     async def transfer_leadership(self, target: str | None = None) -> str:
-        """Ask the voters to hand leadership over. Raises NoLeader."""
+        """Ask the voters to transfer leadership. Raises NoLeader."""
         return await self._on_own_loop(lambda: self.voters.transfer_leadership(target))
 
     async def add_voter(self, voter: VoterInfo, *, request: str = "", timeout_s: float = 30.0) -> rp.Configuration:
-        raise rp.NoLeader("the voters are changed at the leader")
+        raise rp.NoLeader("only the leader can add or remove voters")
 
     async def remove_voter(self, name: str, *, request: str = "") -> rp.Configuration:
-        raise rp.NoLeader("the voters are changed at the leader")
+        raise rp.NoLeader("only the leader can add or remove voters")
 
     async def voter_states(self) -> list[rp.VoterState]:
         return []
@@ -324,14 +326,14 @@ class FollowerReplica:
         )
 
     def live_state(self) -> State | None:
-        """The state itself, for single look-ups by key from any thread; None before there is one."""
+        """Return the live state for single key lookups from any thread, or None if no state is loaded yet."""
         machine = self.applier.machine
         return machine.state if machine is not None else None
 
-    # The log, for followers of this follower
+    # Log access for nodes that replicate from this follower
 
     def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
-        """Entries after `index`, oldest first; None when the window no longer has them. Any thread."""
+        """Return the entries after `index`, oldest first, or None if they are no longer buffered. Thread-safe."""
         return self.applier.entries.since(index, limit) if self.applier.machine is not None else None
 
     def subscribe(self, wake: Callable[[], None]) -> int:
@@ -341,7 +343,7 @@ class FollowerReplica:
         self.applier.entries.unsubscribe(ticket)
 
     async def stop(self) -> None:
-        """Stop following and keep what is applied for the next start."""
+        """Stop replicating and save the applied state for the next start."""
         await self._on_own_loop(self._stop)
 
     async def _stop(self) -> None:
@@ -353,9 +355,9 @@ class FollowerReplica:
             await applier.snapshot.save(applier.machine, applier.cluster_id, self.status().voters)
         applier.halt(applier.halted or f"{self.config.node_id} was stopped")
 
-    async def _on_own_loop(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run on the loop that owns the state, from whichever loop the caller is on."""
+    async def _on_own_loop(self, make_coroutine: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine on the event loop that owns the state, regardless of the caller's event loop."""
         loop = self._loop
         if loop is None or loop is asyncio.get_running_loop():
-            return await work()
-        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work(), loop))
+            return await make_coroutine()
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(make_coroutine(), loop))

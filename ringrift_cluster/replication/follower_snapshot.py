@@ -1,4 +1,4 @@
-"""A follower's own snapshot file: it starts from it after a restart, and so do followers of this follower."""
+"""A follower's local snapshot file, which it loads after a restart and serves to downstream followers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class StoredSnapshot:
-    """A complete file, and the log entry up to which it holds the state."""
+    """A complete snapshot file and the index of the last log entry that it includes."""
 
     path: Path
     index: int
@@ -25,18 +25,21 @@ class StoredSnapshot:
 
 
 class FollowerSnapshot:
-    """The file `<data>/feed/follower.snap`, replaced every so many entries. Runs on the follower's event loop."""
+    """Manages `<data>/feed/follower.snap`, which is rewritten every `every_entries` applied entries.
+
+    Runs on the follower's event loop.
+    """
 
     def __init__(self, data_dir: Path, every_entries: int) -> None:
         self.path = data_dir / "feed" / "follower.snap"
-        #: where a download goes until it is verified
+        #: Temporary path of a downloaded snapshot until it is verified.
         self.download = self.path.with_suffix(".part")
-        #: why the last one could not be written
+        #: The error message from the most recent failed write.
         self.error = ""
         self._every_entries = every_entries
         self._latest: StoredSnapshot | None = None
         self._saving: asyncio.Task[None] | None = None
-        #: changes when the file is replaced or dropped, so that a save that began before leaves nothing behind
+        #: Incremented when the file is replaced or deleted, so that a save already in progress discards its result.
         self._generation = 0
 
     @property
@@ -44,13 +47,13 @@ class FollowerSnapshot:
         return self._latest if self._latest is not None and self._latest.path.exists() else None
 
     async def load(self) -> tuple[StoredSnapshot, StateMachine] | None:
-        """The state on disk. A damaged file is removed, so that it cannot keep a node from starting."""
+        """Load the snapshot from disk. A corrupt file is deleted so that it cannot prevent the node from starting."""
         try:
             head, machine = await asyncio.to_thread(load_snapshot, self.path)
         except FileNotFoundError:
             return None
         except OSError as error:
-            # A voter has another one.
+            # The follower can fetch a snapshot from a voter instead.
             log.warning("event=own_snapshot_unread file=%s reason=%s", self.path, trouble_with(self.path, error))
             return None
         except SnapshotDamaged as error:
@@ -61,7 +64,7 @@ class FollowerSnapshot:
         return self._latest, machine
 
     async def adopt_download(self) -> tuple[StoredSnapshot, StateMachine]:
-        """Verify a finished download and make it the snapshot. Raises SnapshotDamaged, OSError."""
+        """Verify a completed download and install it as the local snapshot. Raises SnapshotDamaged or OSError."""
         head, machine = await asyncio.to_thread(load_snapshot, self.download)
         await self._saved()
         rename_snapshot(self.download, self.path)
@@ -70,26 +73,26 @@ class FollowerSnapshot:
         return self._latest, machine
 
     def drop(self) -> None:
-        """Remove the file: its state is not that of the log."""
+        """Delete the snapshot file because its state does not match the Raft log."""
         self._generation += 1
         self._latest = None
         self._remove()
 
     def _remove(self) -> None:
-        """One that cannot be removed is refused by the voters after the next start, as it is now."""
+        """Delete the file, and only log a failure: the voters reject a leftover snapshot again after a restart."""
         try:
             self.path.unlink(missing_ok=True)
         except OSError as error:
             log.warning("event=own_snapshot_kept file=%s reason=%s", self.path, trouble_with(self.path, error))
 
     def save_when_due(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
-        """Start to write a new one if enough entries were applied since the last."""
-        since = machine.index - (self._latest.index if self._latest else 0)
-        if since >= self._every_entries and (self._saving is None or self._saving.done()):
+        """Start writing a new snapshot if enough entries have been applied since the previous snapshot."""
+        new_entries = machine.index - (self._latest.index if self._latest else 0)
+        if new_entries >= self._every_entries and (self._saving is None or self._saving.done()):
             self._start_saving(machine, cluster_id, voters)
 
     async def save(self, machine: StateMachine, cluster_id: str, voters: tuple[str, ...]) -> None:
-        """Write one for the present state unless there is one; `error` says why that failed."""
+        """Write a snapshot of the current state unless one already exists. On failure, `error` holds the reason."""
         await self._saved()
         if self.latest is None or self.latest.index < machine.index:
             self._start_saving(machine, cluster_id, voters)
@@ -108,16 +111,16 @@ class FollowerSnapshot:
         try:
             await asyncio.to_thread(self._write_file, frozen, head)
         except OSError as error:
-            trouble = trouble_with(self.path, error)
-            self.error = f"the snapshot {self.path} cannot be written: {trouble}"
-            log.warning("event=own_snapshot_failed file=%s reason=%s", self.path, trouble)
+            disk_error = trouble_with(self.path, error)
+            self.error = f"cannot write the snapshot {self.path}: {disk_error}"
+            log.warning("event=own_snapshot_failed file=%s reason=%s", self.path, disk_error)
             return
         finally:
             frozen.release()
         if generation == self._generation:
             self._latest = StoredSnapshot(self.path, head.index, head.cluster_id)
         else:
-            self._remove()  # the state was dropped meanwhile
+            self._remove()  # The state was discarded while the file was being written.
 
     def _write_file(self, frozen: FrozenState, head: Header) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)

@@ -1,4 +1,4 @@
-"""What followers and the nodes that they follow send each other, and what a replica offers to followers."""
+"""The messages of the replication stream, and the interface that a replica implements to serve followers."""
 
 from __future__ import annotations
 
@@ -26,24 +26,30 @@ class SnapshotPath(Protocol):
 
 
 class FeedSource(Protocol):
-    """A replica that can be followed: it keeps the entries that it applied last."""
+    """A replica that followers can replicate from. It retains its most recently applied entries."""
 
     def status(self) -> ReplicaStatus: ...
 
     def feed_since(self, index: int, limit: int = 1000) -> Sequence[AppliedEntry] | None:
-        """Applied entries after `index`, oldest first, at least one if there are any; None when some are gone."""
+        """Return applied entries after `index`, oldest first, or None if some of them are no longer retained.
+
+        The result contains at least one entry if any exist.
+        """
         ...
 
     async def snapshot_file(self, max_behind: int = 5_000) -> SnapshotPath:
-        """A snapshot file at most so many entries old. It stays as long as a download takes. Raises ReplicaError."""
+        """Return a snapshot file that is at most `max_behind` entries old. Raises ReplicaError.
+
+        The file remains available for the duration of a download.
+        """
         ...
 
     async def read(self, query: Callable[[State], T], *, consistency: Consistency = Consistency.LOCAL) -> Read[T]:
-        """Run a query on a view of that consistency. Raises ReplicaError."""
+        """Run a query on the cluster state at the given consistency level. Raises ReplicaError."""
         ...
 
     def subscribe(self, wake: Callable[[], None]) -> int:
-        """Call `wake`, from any thread, after entries were applied; returns a ticket."""
+        """Register `wake` to be called, from any thread, after entries are applied. Return a subscription ID."""
         ...
 
     def unsubscribe(self, ticket: int) -> None: ...
@@ -52,19 +58,19 @@ class FeedSource(Protocol):
 SNAPSHOT, ENTRIES = "/feed/snapshot", "/feed/entries"
 MSGPACK = "application/msgpack"
 
-#: the longest time for which a stream may be requested
+#: Maximum stream duration that a follower may request.
 MAX_STREAM_S = 3600.0
-#: a stream has a message at least so often
+#: Maximum interval between messages on a stream.
 BEAT_S = 0.5
-#: a message has entries of about so many bytes, or one larger entry
+#: Target size of the entries in one message. A larger entry is sent in its own message.
 PIECE_BYTES = 64 * 1024
-#: the longest message that a follower accepts
+#: Maximum message size that a follower accepts.
 MAX_MESSAGE_BYTES = 2 * (PIECE_BYTES + MAX_ENTRY_BYTES)
 
-#: the longest snapshot that a follower accepts
+#: Maximum snapshot size that a follower accepts.
 MAX_SNAPSHOT_BYTES = 64 * 1024 * 1024 * 1024
 
-#: codes of a 409: this node cannot continue from the follower's position, which needs a snapshot
+#: HTTP 409 error codes. Each means that the follower cannot resume from its log position and must fetch a snapshot.
 OTHER_CLUSTER, OTHER_HISTORY, FELL_OUT = "other_cluster", "other_history", "fell_out"
 
 Natural = Annotated[int, Meta(ge=0, le=2**62)]
@@ -72,7 +78,7 @@ Chain = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 class Frame(Struct, frozen=True, array_like=True):
-    """One entry and the digest chain after it (32 bytes)."""
+    """One Raft log entry and the 32-byte chained state digest after applying it."""
 
     index: Natural
     term: Natural
@@ -81,11 +87,12 @@ class Frame(Struct, frozen=True, array_like=True):
 
 
 class SourceStatus(Struct, frozen=True):
-    """The status of the followed node just before it read the entries of a message.
+    """The status of the replication source immediately before it read the entries of a message.
 
-    `index` and `chain` are the last entry of the message and the digest after it. The follower then has everything up
-    to `through`, which is higher if entries without commands follow. `clock_ms` is a monotonic clock of the node: the
-    difference between two messages tells how much later the second one was read.
+    `index` is the last entry of the message, and `chain` is the state digest after that entry. After applying the
+    message, the follower is up to date through the index `through`, which exceeds `index` if entries without commands
+    follow. `clock_ms` is the source's monotonic clock, so the difference between two messages is the time between their
+    reads.
     """
 
     cluster_id: str
@@ -102,7 +109,7 @@ class SourceStatus(Struct, frozen=True):
 
 
 class StreamBatch(Struct, frozen=True, array_like=True):
-    """One message of a stream. Without entries it tells that the followed node is alive, and its status."""
+    """One message of the replication stream. A message without entries is a keepalive with the source's status."""
 
     source: SourceStatus
     frames: list[Frame]
@@ -113,16 +120,16 @@ decode_batch = msgspec.msgpack.Decoder(StreamBatch).decode
 
 
 def encode_message(batch: StreamBatch) -> bytes:
-    """A message of a stream, as a frame."""
+    """Encode a stream message as a frame."""
     return encode_frame(encode(batch), MAX_MESSAGE_BYTES)
 
 
 class MessageDecoder(FrameDecoder):
-    """Cuts the bytes of a stream into its messages."""
+    """Splits the bytes of a replication stream into messages."""
 
     def __init__(self) -> None:
         super().__init__(MAX_MESSAGE_BYTES)
 
     def take(self, data: bytes) -> list[StreamBatch]:
-        """The messages that are complete with this data. Raises one of UNDECODABLE."""
+        """Consume `data` and return the messages that it completes. Raises an exception listed in `UNDECODABLE`."""
         return [decode_batch(payload) for payload in self.feed(data)]

@@ -1,4 +1,4 @@
-"""`FeedApp`: gives followers snapshots and the stream of log entries after them."""
+"""`FeedApp`: serves snapshots, and the stream of Raft log entries that follows them, to followers."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from ringrift_cluster.replication.protocol import FeedSource
 from statemachine import replica as rp
 from statemachine.snapshot_format import Header, SnapshotDamaged, read_header
 
-#: entries are collected for so long before they are sent as one message: for each follower, and at most
+#: Delay for batching entries into one message: the delay added per follower, and the maximum delay.
 _EACH_S = 0.0003
 _MOMENT_S = 0.1
 
 
 class FeedApp:
-    """An ASGI application for GET snapshot, entries and backup; the last part of the path says which.
+    """An ASGI application that serves GET requests for paths ending in `snapshot`, `entries` or `backup`.
 
-    The answer to `entries` is a stream of messages, open for as long as was asked; see `broadcast`. Runs on one event
-    loop.
+    The response to `entries` is a stream of messages that stays open for the requested duration (see `broadcast`). The
+    application runs on a single event loop.
     """
 
     def __init__(
@@ -44,12 +44,12 @@ class FeedApp:
         most: int = 4096,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """At most `most` followers have streams here."""
+        """Create the application, with a limit on the number of concurrent follower streams."""
         self._source = source
         self._most = most
         self._clock = clock
         self._broadcast = Broadcast(source, each_s=each_s, moment_s=moment_s, beat_s=beat_s, clock=clock)
-        #: streams that are open now
+        #: Number of currently open streams.
         self.streams = 0
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
@@ -67,34 +67,35 @@ class FeedApp:
             case ("GET" | "HEAD", "snapshot"):
                 return await self._snapshot(scope)
             case ("GET", "backup"):
-                # So the file has everything that was acknowledged before the request.
+                # A linearizable read ensures that the backup includes every write acknowledged before this request.
                 await self._source.read(lambda state: None, consistency=rp.Consistency.LINEARIZABLE)
                 return await self._snapshot(scope, max_behind=0)
             case ("GET", "entries"):
                 return self._entries(dict(parse_qsl(scope["query_string"].decode("latin-1"))), scope)
             case (_, "snapshot" | "entries" | "backup"):
                 allow = "GET, HEAD" if path.endswith("/snapshot") else "GET"
-                raise Problem("method_not_allowed", f"{method} is not offered here", {"allow": allow})
-        raise Problem("not_found", f"the feed has no {path}")
+                raise Problem("method_not_allowed", f"method {method} is not allowed for this path", {"allow": allow})
+        raise Problem("not_found", f"unknown replication endpoint: {path}")
 
     def close(self) -> None:
-        """End all streams; later requests get one message each."""
+        """Close all streams. Later requests receive a single message each."""
         self._broadcast.close()
 
     # Snapshot
 
     async def _snapshot(self, scope: Any, max_behind: int = 5_000) -> Response:
         if not self._source.status().cluster_id:
-            # A snapshot names its cluster, which gets its id from the first leader.
-            raise Problem("not_ready", "the cluster has no id yet; ask again in a moment")
+            # A snapshot includes the cluster ID, which is assigned by the first leader.
+            raise Problem("not_ready", "the cluster has not been assigned an ID yet; retry shortly")
         file = await self._source.snapshot_file(max_behind)
         try:
             head = await asyncio.to_thread(_header_of, file.path)
         except (OSError, SnapshotDamaged) as error:
-            raise Problem("not_ready", f"the snapshot cannot be read: {error}; ask again") from error
+            raise Problem("not_ready", f"cannot read the snapshot: {error}; retry the request") from error
         size = file.path.stat().st_size
         headers = {
-            # Two nodes may write the same state in different bytes, and a range must continue the same file.
+            # The ETag includes the node ID because nodes may serialize the same state differently, and a range request
+            # must resume the same file.
             "etag": f'"{head.index}-{head.term}-{size}-{self._source.status().node_id}"',
             "ringrift-cluster": head.cluster_id,
             "ringrift-index": str(head.index),
@@ -107,23 +108,25 @@ class FeedApp:
     # Entries
 
     def _entries(self, query: Mapping[str, str], scope: Any) -> Response:
-        """The first message is made before the answer begins, so that a refusal can still be a problem document."""
+        """Return the entry stream. Build the first message up front so that errors can still set the HTTP status."""
         seconds = _number(query.get("seconds", "0"), "seconds", protocol.MAX_STREAM_S)
         after = _integer(query.get("after"), "after", 2**62)
         chain = _chain(query.get("chain", ""))
         extensions = scope.get("extensions", {})
         if seconds and self.streams >= self._most:
-            raise Problem("busy", f"{self._most} followers have streams here already; ask another voter")
+            raise Problem(
+                "busy", f"this node has reached its limit of {self._most} replication streams; use another voter"
+            )
         ends_at_s = self._clock() + seconds
         token_valid = extensions.get(TOKEN_VALID, lambda: True)
         stream = FollowerStream(
             extensions.get(BODY_WRITER), token_valid, ends_at_s, query.get("cluster", ""), after, chain
         )
-        first, _ = self._broadcast.next_message(stream)
+        first_message, _ = self._broadcast.next_message(stream)
         if not seconds:
-            return Response(first, media_type=protocol.MSGPACK)
+            return Response(first_message, media_type=protocol.MSGPACK)
         self._broadcast.open()
-        return _Stream(self, stream, first)
+        return _Stream(self, stream, first_message)
 
     async def stream(self, stream: FollowerStream, first: bytes, send: Any) -> None:
         self.streams += 1
@@ -134,7 +137,7 @@ class FeedApp:
 
 
 class _Stream(Response):
-    """The answer to `entries`."""
+    """The streaming response to a request for `entries`."""
 
     def __init__(self, app: FeedApp, stream: FollowerStream, first: bytes) -> None:
         super().__init__(media_type=protocol.MSGPACK)
@@ -154,20 +157,20 @@ def _header_of(path: Path) -> Header:
         return read_header(source)
 
 
-def _number(text: str | None, name: str, most: float) -> float:
+def _number(text: str | None, name: str, maximum: float) -> float:
     try:
         value = float(text or "")
     except ValueError:
         value = math.nan
-    if not 0 <= value <= most:
-        raise Problem("invalid", f"{name} must be a number from 0 to {most:g}")
+    if not 0 <= value <= maximum:
+        raise Problem("invalid", f"{name} must be a number from 0 to {maximum:g}")
     return value
 
 
-def _integer(text: str | None, name: str, most: int) -> int:
+def _integer(text: str | None, name: str, maximum: int) -> int:
     value = int(text) if text and len(text) < 20 and text.isascii() and text.isdigit() else -1
-    if not 0 <= value <= most:
-        raise Problem("invalid", f"{name} must be a whole number from 0 to {most}")
+    if not 0 <= value <= maximum:
+        raise Problem("invalid", f"{name} must be an integer from 0 to {maximum}")
     return value
 
 

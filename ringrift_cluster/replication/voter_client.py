@@ -1,4 +1,4 @@
-"""`VoterClient`: streams the log from a voter and fetches its snapshot."""
+"""`VoterClient`: streams the Raft log and downloads snapshots from a voter."""
 
 from __future__ import annotations
 
@@ -24,45 +24,45 @@ from ringrift_cluster.protocol.problems import Problem, ProblemDocument, read_pr
 from ringrift_cluster.replication import protocol
 from statemachine.errors import UNDECODABLE
 
-#: a message of a stream, or the reason for a refusal, has to arrive within this time
+#: Maximum time to receive one complete stream message or error response.
 TRANSFER_S = 20.0
-#: a voter that sends nothing for so long is left: it sends something every half second
+#: Switch to another voter after this long without data. A healthy voter sends a message every 0.5 seconds.
 SILENCE_S = 3.0
-#: a stream that ended before this share of its time was ended for a reason
+#: A stream that ends before this fraction of its requested duration is treated as a failure.
 _MIN_SHARE = 0.9
-#: two monotonic clocks drift apart by less than this share
+#: Upper bound on the relative drift between the monotonic clocks of two nodes.
 DRIFT = 0.001
 
 
-class VoterFailed(Exception):  # noqa: N818 - names a state of the world
-    """A voter did not answer as it should; another one may."""
+class VoterFailed(Exception):  # noqa: N818 - describes a condition
+    """A voter was unreachable or sent an invalid response. Another voter may succeed."""
 
 
-class TokenEnded(Exception):  # noqa: N818 - an answer
-    """The token of this node is revoked or expired."""
+class TokenEnded(Exception):  # noqa: N818 - an expected outcome
+    """This node's token has expired or was revoked."""
 
 
 class PositionRefused(Problem):
-    """The voter cannot continue from our position in the log; `code` says why."""
+    """The voter cannot resume replication from this follower's log position. `code` gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReceivedBatch:
-    """One message of a stream. `read_at_s` is when the voter read it from its log, or a little earlier."""
+    """A received stream message. `read_at_s` is a lower bound on the time when the voter read it from its log."""
 
     batch: protocol.StreamBatch
     read_at_s: float
 
 
 class VoterClient(VoterConnection):
-    """The voters, with what a follower asks the current one for: its log and its snapshot."""
+    """A `VoterConnection` that can also stream the Raft log and download a snapshot from the current voter."""
 
     async def stream(
         self, cluster: str, after: int, chain: bytes, seconds: float
     ) -> AsyncGenerator[ReceivedBatch, None]:
-        """What the current voter has after a position, for so long. Close it when it is left early.
+        """Yield the current voter's entries after a log position for `seconds`. Close the generator to stop early.
 
-        Raises VoterFailed (also when the voter ends it early), PositionRefused, TokenEnded.
+        Raises VoterFailed (including when the voter closes the stream early), PositionRefused or TokenEnded.
         """
         voter = self.current
         params: dict[str, str | int | float] = {
@@ -71,13 +71,13 @@ class VoterClient(VoterConnection):
             "chain": chain.hex(),
             "seconds": seconds,
         }
-        asked_at = self._clock()
+        requested_at = self._clock()
         try:
             async with self._http.stream(
                 "GET",
                 self._urls[voter] + protocol.ENTRIES,
                 params=params,
-                # Not compressed: a small message that unpacks into a large one would exceed every limit at once.
+                # Disable compression, because a small compressed message could expand beyond the size limits.
                 headers={"accept-encoding": "identity"},
                 timeout=httpx.Timeout(CONNECT_S, read=SILENCE_S),
             ) as response:
@@ -86,73 +86,76 @@ class VoterClient(VoterConnection):
                     if response.status_code == 409:
                         raise PositionRefused(problem.code, problem.detail)
                     raise _feed_error(voter, response.status_code, problem)
-                async with aclosing(self._batches(response, voter, asked_at)) as batches:
+                async with aclosing(self._batches(response, voter, requested_at)) as batches:
                     async for received in batches:
                         yield received
         except httpx.HTTPError as error:
-            raise VoterFailed(f"voter {voter} does not answer ({describe_error(error)})") from error
-        if self._clock() - asked_at < seconds * _MIN_SHARE:
-            raise VoterFailed(f"voter {voter} ended its stream early")
+            raise VoterFailed(f"voter {voter} is not responding ({describe_error(error)})") from error
+        if self._clock() - requested_at < seconds * _MIN_SHARE:
+            raise VoterFailed(f"voter {voter} closed the replication stream early")
 
     async def _batches(
-        self, response: httpx.Response, voter: str, asked_at: float
+        self, response: httpx.Response, voter: str, requested_at: float
     ) -> AsyncGenerator[ReceivedBatch, None]:
         decoder = protocol.MessageDecoder()
-        complete_at, first_ms = asked_at, None
+        complete_at, first_clock_ms = requested_at, None
         async for chunk in response.aiter_raw():
             try:
                 batches = decoder.take(chunk)
             except UNDECODABLE as error:
-                raise VoterFailed(f"voter {voter} sent a message that cannot be read: {error}") from error
+                raise VoterFailed(f"cannot decode a message from voter {voter}: {error}") from error
             now = self._clock()
             for batch in batches:
                 source = batch.source
-                if first_ms is None:
-                    first_ms = source.clock_ms
+                if first_clock_ms is None:
+                    first_clock_ms = source.clock_ms
                 self.leader = source.leader_id
-                # The first message was read after we asked. The voter's clock tells how much later each other one was,
-                # however long it was on its way.
-                since_s = (source.clock_ms - first_ms - 1) / 1000
-                yield ReceivedBatch(batch, min(now, asked_at + since_s * (1 - DRIFT)))
+                # The voter read the first message after the request was sent. Its clock shows how much later it read
+                # each subsequent message, regardless of network delay.
+                elapsed_s = (source.clock_ms - first_clock_ms - 1) / 1000
+                yield ReceivedBatch(batch, min(now, requested_at + elapsed_s * (1 - DRIFT)))
             if batches or not decoder.unfinished:
                 complete_at = now
             elif now - complete_at > TRANSFER_S:
-                raise VoterFailed(f"a message of voter {voter} took over {TRANSFER_S:g} s")
+                raise VoterFailed(f"receiving a message from voter {voter} took more than {TRANSFER_S:g} s")
         if decoder.unfinished:
-            raise VoterFailed(f"voter {voter} broke off in a message")
+            raise VoterFailed(f"the stream from voter {voter} ended in the middle of a message")
 
     async def download_snapshot(self, target: Path) -> None:
-        """Fetch the current voter's snapshot into a file, continuing after broken connections.
+        """Download the current voter's snapshot to a file, resuming after connection failures.
 
-        The content is not verified here. Raises VoterFailed, TokenEnded, OSError.
+        This method does not verify the content. Raises VoterFailed, TokenEnded or OSError.
         """
         voter, etag = self.current, ""
 
         @asynccontextmanager
-        async def rest(have: int) -> AsyncGenerator[Rest, None]:
+        async def request_remainder(offset: int) -> AsyncGenerator[Rest, None]:
             nonlocal etag
-            headers = rest_headers(have) | {"if-range": etag} if etag else rest_headers(0)
+            headers = rest_headers(offset) | {"if-range": etag} if etag else rest_headers(0)
             url, timeout = self._urls[voter] + protocol.SNAPSHOT, httpx.Timeout(30.0, connect=CONNECT_S)
             try:
                 async with self._http.stream("GET", url, headers=headers, timeout=timeout) as response:
                     if response.status_code not in (200, 206):
-                        refusal = await _read_refusal(response)
-                        raise _feed_error(voter, response.status_code, refusal)
+                        problem = await _read_refusal(response)
+                        raise _feed_error(voter, response.status_code, problem)
                     etag = response.headers.get("etag", "")
-                    yield rest_in(response, have)
+                    yield rest_in(response, offset)
             except httpx.HTTPError as error:
                 raise SourceFailed(describe_error(error)) from error
 
         try:
-            await Download(target, protocol.MAX_SNAPSHOT_BYTES, asyncio.to_thread).complete(rest)
+            await Download(target, protocol.MAX_SNAPSHOT_BYTES, asyncio.to_thread).complete(request_remainder)
         except FileTooLarge as error:
-            raise VoterFailed(f"the snapshot of voter {voter} has no end") from error
+            raise VoterFailed(f"the snapshot from voter {voter} exceeds the maximum size") from error
         except BlobError as error:
-            raise VoterFailed(f"the snapshot of voter {voter} could not be fetched ({error})") from error
+            raise VoterFailed(f"failed to download the snapshot from voter {voter} ({error})") from error
 
 
 def _feed_error(voter: str, status: int, problem: ProblemDocument) -> VoterFailed | TokenEnded:
-    """The error for a refused stream or snapshot. Only an ended token is final: another voter may accept the rest."""
+    """Return the exception for a rejected stream or snapshot request.
+
+    Only an expired or revoked token is fatal. After any other error, another voter may accept the request.
+    """
     return (
         TokenEnded(problem.detail)
         if problem.code == "token_over"
