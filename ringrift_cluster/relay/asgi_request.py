@@ -1,6 +1,6 @@
-"""A request to this node's own HTTP application without a socket.
+"""Sends an in-process request to this node's ASGI application and streams the response.
 
-httpx's ASGITransport collects a whole answer before it returns; logs are followed through this one.
+httpx's ASGITransport is unsuitable because it buffers the whole response, which prevents following job logs.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ log = logging.getLogger("ringrift.relay")
 #: An ASGI application.
 AsgiApp = Callable[[Any, Any, Any], Awaitable[None]]
 
-#: key in the ASGI scope: who asks, as a voter says. A request from a socket cannot have it.
+#: ASGI scope key for the caller identity that the voter verified. Requests from a socket cannot set this key.
 RELAYED_CALLER = "ringrift.vouched"
-#: messages of the application that wait to be read
+#: Maximum number of unread ASGI messages from the application.
 _QUEUE_SIZE = 2
 
 
 class AnswerBroken(Exception):  # noqa: N818 - names a state of the world
-    """The application stopped in the middle of its answer."""
+    """The application stopped before completing its response."""
 
 
 class AsgiRequest:
-    """A context; leaving it tells the application that the client disconnected, and cancels it."""
+    """Async context manager for one request. On exit, it signals a client disconnect and cancels the handler."""
 
     def __init__(self, app: AsgiApp, request: TunnelRequest) -> None:
         self._app = app
@@ -46,7 +46,7 @@ class AsgiRequest:
         await self.close()
 
     async def close(self) -> None:
-        """Disconnect, at the end of the answer or before it."""
+        """Disconnect from the application, whether or not the response is complete."""
         task = self._task
         assert task is not None
         self._disconnected.set()
@@ -56,15 +56,15 @@ class AsgiRequest:
             log.error("event=relayed_request_failed path=%s", self._request.path, exc_info=error)
 
     async def head(self) -> AnswerHead:
-        """Raises AnswerBroken."""
+        """Wait for the response status and media type. Raises AnswerBroken."""
         start = await self._messages.get()
         if start is None or start["type"] != "http.response.start":
-            raise AnswerBroken(f"{self._request.path} was not answered")
+            raise AnswerBroken(f"the handler for {self._request.path} did not send a response")
         headers = {name.lower(): value for name, value in start["headers"]}
         return AnswerHead(start["status"], headers.get(b"content-type", b"").decode("latin-1"))
 
     async def pieces(self) -> AsyncGenerator[bytes, None]:
-        """The body in pieces of bounded size, with an empty one after each pause. Raises AnswerBroken."""
+        """Yield the body in chunks of bounded size, or an empty chunk after an idle interval. Raises AnswerBroken."""
         while True:
             try:
                 async with asyncio.timeout(BEAT_S):
@@ -73,7 +73,7 @@ class AsgiRequest:
                 yield b""
                 continue
             if message is None:
-                raise AnswerBroken(f"the answer of {self._request.path} broke off")
+                raise AnswerBroken(f"the response to {self._request.path} was interrupted")
             body = message.get("body", b"")
             if not body:
                 yield b""

@@ -1,4 +1,4 @@
-"""`TunnelClient`: the follower's end of the reverse tunnel."""
+"""`TunnelClient`: the follower side of the reverse tunnel."""
 
 from __future__ import annotations
 
@@ -35,24 +35,24 @@ from ringrift_cluster.relay.server import MAX_OPEN_REQUESTS
 log = logging.getLogger("ringrift.relay")
 
 CONNECT_S = 3.0
-#: an answer that is not read for so long is given up
+#: A response is abandoned if the voter does not read from it for this long.
 UNREAD_S = 60.0
-#: between attempts
+#: Delay between attempts to open a channel.
 BACKOFF = Backoff(0.2, 5.0)
-#: a voter that failed is avoided for so long
+#: How long to avoid a voter after its channel failed.
 AVOID_S = 10.0
-#: a node that stops waits so long for answers that are nearly complete
+#: How long a node that is shutting down waits for in-flight responses.
 FINISH_S = 1.0
 
 
-class ChannelEnded(Exception):  # noqa: N818 - an answer
-    """The voter refused or ended the channel; the text says why."""
+class ChannelEnded(Exception):  # noqa: N818 - an expected outcome
+    """The voter rejected or closed the channel. The message gives the reason."""
 
 
 class TunnelClient:
-    """Keeps a channel open to the voter that this node follows, and has the node's own HTTP application answer.
+    """Keeps a channel open to the voter that this node follows, and passes its requests to the node's HTTP app.
 
-    Runs on the event loop of that application.
+    Runs on the same event loop as the HTTP application.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class TunnelClient:
         rng: random.Random | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`app` is the application of this node, `node`."""
+        """`node` is the ID of this node, and `app` is its HTTP application."""
         self._node = node
         self._voters = voters
         self._http = http
@@ -74,7 +74,7 @@ class TunnelClient:
         self._clock = clock
         self._failed_at: dict[str, float] = {}
         self._answers: set[asyncio.Task[None]] = set()
-        #: the voter to which the channel is open, empty while there is none, and since when
+        #: The voter that the channel is connected to (empty if there is no channel), and the time when it was opened.
         self.voter = ""
         self.since_s = 0.0
         self.opened = 0
@@ -89,7 +89,7 @@ class TunnelClient:
         return len(self._answers)
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the tunnel metrics of this follower."""
         return {
             "relay_channel_open": bool(self.voter),
             "relay_channel_opened_total": self.opened,
@@ -98,90 +98,92 @@ class TunnelClient:
 
     async def run(self) -> None:
         """Keep a channel open until cancelled."""
-        pauses, told = BACKOFF.pauses(self._rng), ""
+        retry_delays, previous_error = BACKOFF.pauses(self._rng), ""
         try:
             while True:
-                voter, opened = self._choose(), self.opened
+                voter, opened_before = self._choose(), self.opened
                 try:
                     await self._keep_channel(voter)
                 except (httpx.HTTPError, BrokenFrame, ChannelEnded) as error:
                     self._failed_at[voter] = self._clock()
                     self.last_error = f"voter {voter}: {describe_error(error)}"
-                    # While none opens, each voter may give the same reason again and again.
-                    if self.opened > opened or str(error) != told:
+                    # While no channel can be opened, avoid logging the same error repeatedly.
+                    if self.opened > opened_before or str(error) != previous_error:
                         log.info("event=channel_lost voter=%s reason=%s", voter, describe_error(error))
-                    told = str(error)
-                if self.opened > opened:
-                    pauses = BACKOFF.pauses(self._rng)
-                # Also after a move: the better voter may change with every beat.
-                await asyncio.sleep(next(pauses))
+                    previous_error = str(error)
+                if self.opened > opened_before:
+                    retry_delays = BACKOFF.pauses(self._rng)
+                # Also wait after switching voters, because the preferred voter may change with every keepalive.
+                await asyncio.sleep(next(retry_delays))
         finally:
             for task in self._answers:
                 task.cancel()
 
     async def finish_answers(self) -> None:
-        """Wait a moment for answers that are nearly complete, before the node stops."""
+        """Wait briefly for in-flight responses to finish before the node shuts down."""
         if self._answers:
             await asyncio.wait(self._answers, timeout=FINISH_S)
 
     def _choose(self) -> str:
-        """The voter that the log comes from, unless it refused the channel lately; else who did so longest ago.
+        """Choose the voter for the channel, preferring the current replication source unless it failed recently.
 
-        The feed leaves a voter that has lost its leader, and requests for this node do not arrive there either. The
-        log may also come from another follower, or from a voter under another name; those have no channels.
+        If all voters failed recently, choose the one whose failure is oldest. The replication source is preferred
+        because replication switches away from a voter that has lost its leader, and such a voter does not receive
+        requests for this node either. The source may also be another follower, or a voter under a different name; those
+        sources do not accept channels.
         """
-        lately = self._clock() - AVOID_S
+        cutoff_s = self._clock() - AVOID_S
         return min(
             self._voters.voting,
-            key=lambda one: (max(self._failed_at.get(one, lately), lately), one != self._voters.source),
+            key=lambda voter: (max(self._failed_at.get(voter, cutoff_s), cutoff_s), voter != self._voters.source),
         )
 
     async def _keep_channel(self, voter: str) -> None:
-        """One channel; returns when another voter is the better one. Raises HTTPError, BrokenFrame, ChannelEnded."""
+        """Serve one channel until another voter is preferred. Raises HTTPError, BrokenFrame or ChannelEnded."""
         url, timeout = self._voters.url(voter), httpx.Timeout(SILENCE_S, connect=CONNECT_S)
-        plain = {"accept-encoding": "identity"}
-        opening = self._http.build_request(
-            "GET", f"{url}/relay/channel", params={"node_id": self._node}, headers=plain, timeout=timeout
+        headers = {"accept-encoding": "identity"}
+        request = self._http.build_request(
+            "GET", f"{url}/relay/channel", params={"node_id": self._node}, headers=headers, timeout=timeout
         )
-        response = await self._http.send(opening, stream=True)
+        response = await self._http.send(request, stream=True)
         try:
             if response.status_code != httpx.codes.OK:
-                said = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
-                raise ChannelEnded(said.detail or f"it answered {response.status_code}")
-            frames = ChannelDecoder()
+                problem = read_problem(await anext(response.aiter_raw(64 * 1024), b""))
+                raise ChannelEnded(problem.detail or f"the channel request returned HTTP {response.status_code}")
+            decoder = ChannelDecoder()
             async for data in response.aiter_raw():
                 if not self.voter:
                     self.voter, self.since_s, self.last_error = voter, self._clock(), ""
                     self.opened += 1
                     log.info("event=channel_open voter=%s", voter)
-                for payload in frames.feed(data):
+                for payload in decoder.feed(data):
                     if payload:
                         self._start_answer(decode_request(payload), url)
-                better = self._choose()
-                if better != voter and better == self._voters.source:
-                    log.info("event=channel_moves voter=%s to=%s", voter, better)
+                preferred_voter = self._choose()
+                if preferred_voter != voter and preferred_voter == self._voters.source:
+                    log.info("event=channel_moves voter=%s to=%s", voter, preferred_voter)
                     return
-            raise ChannelEnded("it ended the channel")
+            raise ChannelEnded("the voter closed the channel")
         finally:
             self.voter = ""
             await response.aclose()
 
     def _start_answer(self, request: TunnelRequest, url: str) -> None:
-        present = len(self._answers)
-        if present >= 2 * MAX_OPEN_REQUESTS:
-            log.warning("event=relayed_request_dropped path=%s open=%d", request.path, present)
-            return  # without a refusal: a voter that keeps to its limit never sends so many
-        if present >= MAX_OPEN_REQUESTS:
-            refusal = Problem("busy", f"{self._node} is answering {present} requests already; come back later")
-            answer = self._refuse(request, url, refusal)
+        in_flight = len(self._answers)
+        if in_flight >= 2 * MAX_OPEN_REQUESTS:
+            log.warning("event=relayed_request_dropped path=%s open=%d", request.path, in_flight)
+            return  # Send no error response: a voter that respects its own limit never sends this many requests.
+        if in_flight >= MAX_OPEN_REQUESTS:
+            problem = Problem("busy", f"{self._node} is already handling {in_flight} relayed requests; retry later")
+            handler = self._refuse(request, url, problem)
         elif allowed_request(request.method, request.path) is None:
-            # A newer release may allow more.
-            answer = self._refuse(
-                request, url, Problem("forbidden", f"{request.path} is not passed on by {self._node}")
+            # The voter may run a newer release that allows more routes.
+            handler = self._refuse(
+                request, url, Problem("forbidden", f"{self._node} does not allow relayed requests to {request.path}")
             )
         else:
-            answer = self._answer(request, url)
-        task = asyncio.create_task(answer, name="relay-answer")
+            handler = self._answer(request, url)
+        task = asyncio.create_task(handler, name="relay-answer")
         self._answers.add(task)
         task.add_done_callback(self._ended)
 
@@ -191,8 +193,8 @@ class TunnelClient:
             log.error("event=relay_answer_failed", exc_info=error)
 
     async def _answer(self, request: TunnelRequest, url: str) -> None:
-        """Answer the voter that asked, even if the channel has moved to another one."""
-        async with AsgiRequest(self._app, request) as answer, aclosing(_answer_frames(answer)) as frames:
+        """Send the response to the voter that sent the request, even if the channel has moved to another voter."""
+        async with AsgiRequest(self._app, request) as local_request, aclosing(_answer_frames(local_request)) as frames:
             await self._send(request, url, frames)
 
     async def _refuse(self, request: TunnelRequest, url: str, problem: Problem) -> None:
@@ -205,7 +207,7 @@ class TunnelClient:
 
     async def _send(self, request: TunnelRequest, url: str, frames: AsyncGenerator[bytes, None] | bytes) -> None:
         try:
-            answer = await self._http.post(
+            response = await self._http.post(
                 f"{url}/relay/answers/{request.id}",
                 content=frames,
                 headers={"content-type": "application/octet-stream"},
@@ -214,20 +216,20 @@ class TunnelClient:
         except (httpx.HTTPError, AnswerBroken) as error:
             log.info("event=relay_answer_broke path=%s reason=%s", request.path, error)
             return
-        if answer.status_code != httpx.codes.OK:
-            log.info("event=relay_answer_unwanted path=%s status=%d", request.path, answer.status_code)
+        if response.status_code != httpx.codes.OK:
+            log.info("event=relay_answer_unwanted path=%s status=%d", request.path, response.status_code)
 
 
-async def _answer_frames(answer: AsgiRequest) -> AsyncGenerator[bytes, None]:
-    """The frames of one answer, with beats until its head is there. Raises AnswerBroken."""
+async def _answer_frames(local_request: AsgiRequest) -> AsyncGenerator[bytes, None]:
+    """Yield the frames of one response, with keepalives until its header is available. Raises AnswerBroken."""
     head: AnswerHead | None = None
     while head is None:
         try:
             async with asyncio.timeout(BEAT_S):
-                head = await answer.head()
+                head = await local_request.head()
         except TimeoutError:
             yield BEAT
     yield encode_message(head)
-    async with aclosing(answer.pieces()) as pieces:
-        async for piece in pieces:
-            yield encode_frame(piece)
+    async with aclosing(local_request.pieces()) as chunks:
+        async for chunk in chunks:
+            yield encode_frame(chunk)

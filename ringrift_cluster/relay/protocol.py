@@ -1,9 +1,9 @@
-"""What follower and voter send through a channel: frames, and the requests that are allowed.
+"""The frame format of the reverse tunnel, and the allowlist of requests that it may carry.
 
-    to the follower     [4 bytes, big-endian: length] [msgpack of TunnelRequest]
-    its answer          [length] [msgpack of AnswerHead], then [length] [bytes of the body] until the request ends
+    request      [length: 4 bytes, big-endian] [msgpack of TunnelRequest]
+    response     [length] [msgpack of AnswerHead], then [length] [body chunk] until the HTTP request ends
 
-A frame of length 0 is a beat: the sender is alive and has nothing to send.
+A frame of length 0 is a keepalive, which shows that the sender is running but has nothing to send.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ from ringrift_cluster.protocol.frames import BrokenFrame
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Scope
 
-#: one frame; longer bodies take several
+#: Maximum size of one frame. Longer bodies are split into several frames.
 MAX_FRAME_BYTES = 256 * 1024
-#: a body is cut into frames of this size
+#: Size of the chunks into which a response body is split.
 PIECE_BYTES = 64 * 1024
-#: the body of one request
+#: Maximum size of a request body.
 MAX_BODY_BYTES = 128 * 1024
 MAX_QUERY_CHARS = 2048
-#: a beat is sent after so long without another frame, and the other end gives up after so long without any
+#: Idle time after which a keepalive is sent, and idle time after which the receiver closes the connection.
 BEAT_S, SILENCE_S = 2.0, 10.0
 MEDIA_TYPES = r"^(?:application/(?:json|problem\+json|x-ndjson)|text/plain)(?:;[ -~]*)?$"
 BEAT = frames.encode_frame(b"", 0)
 
 
 class RelayedCaller(Struct, frozen=True, array_like=True):
-    """Who makes a request, as the voter says. The token itself stays with the voter."""
+    """The caller's identity, as verified by the voter. The caller's token is not forwarded to the follower."""
 
     name: Annotated[str, Meta(max_length=128)]
     scope: Scope
@@ -42,7 +42,7 @@ class RelayedCaller(Struct, frozen=True, array_like=True):
 
 
 class TunnelRequest(Struct, frozen=True, array_like=True):
-    """One request to a follower. `path` is decoded, `query` is as in the URL."""
+    """A request to a follower. `path` is percent-decoded, and `query` is the raw query string."""
 
     id: Annotated[str, Meta(min_length=1, max_length=64, pattern="^[0-9a-f]+$")]
     method: Annotated[str, Meta(max_length=8)]
@@ -53,55 +53,55 @@ class TunnelRequest(Struct, frozen=True, array_like=True):
 
 
 class AnswerHead(Struct, frozen=True, array_like=True):
-    """How an answer begins."""
+    """The header of a relayed response: its HTTP status and media type."""
 
     status: Annotated[int, Meta(ge=200, le=599)]
-    #: none that a browser would run
+    #: Restricted to media types that a browser does not execute.
     media_type: Annotated[str, Meta(max_length=128, pattern=MEDIA_TYPES)]
 
 
 def encode_frame(payload: bytes) -> bytes:
-    """One frame. Raises BrokenFrame when it would be too long."""
+    """Encode a payload as one frame. Raises BrokenFrame if the payload is too long."""
     return frames.encode_frame(payload, MAX_FRAME_BYTES)
 
 
 def encode_message(value: TunnelRequest | AnswerHead) -> bytes:
-    """The frame of a request or of the head of an answer. Raises BrokenFrame."""
+    """Encode a request or a response header as one frame. Raises BrokenFrame."""
     return encode_frame(msgspec.msgpack.encode(value))
 
 
 def decode_request(payload: bytes) -> TunnelRequest:
-    """Raises BrokenFrame."""
+    """Decode a request from a frame payload. Raises BrokenFrame."""
     try:
         return msgspec.msgpack.decode(payload, type=TunnelRequest)
     except UNDECODABLE as error:
-        raise BrokenFrame(f"a request cannot be read: {error}") from error
+        raise BrokenFrame(f"cannot decode the relayed request: {error}") from error
 
 
 def decode_head(payload: bytes) -> AnswerHead:
-    """Raises BrokenFrame."""
+    """Decode a response header from a frame payload. Raises BrokenFrame."""
     try:
         return msgspec.msgpack.decode(payload, type=AnswerHead)
     except UNDECODABLE as error:
-        raise BrokenFrame(f"the head of an answer cannot be read: {error}") from error
+        raise BrokenFrame(f"cannot decode the header of the relayed response: {error}") from error
 
 
 class ChannelDecoder(frames.FrameDecoder):
-    """The payloads of a channel or an answer; that of a beat is empty."""
+    """Splits a channel or a relayed response into frame payloads. A keepalive has an empty payload."""
 
     def __init__(self) -> None:
         super().__init__(MAX_FRAME_BYTES)
 
 
-# Requests that are allowed through a channel; it is no proxy for others
+# Allowlist of requests. The tunnel is not a general-purpose proxy.
 
 
 @dataclass(frozen=True, slots=True)
 class AllowedRequest:
-    """One route of a follower that others may ask; `scope` is what the caller's token must permit."""
+    """A follower route that may be called through the tunnel, and the scope that the caller's token must have."""
 
     method: str
-    #: as in the route
+    #: The path template, as declared in the route.
     template: str
     scope: Scope
     _pattern: re.Pattern[str] = field(init=False)
@@ -137,5 +137,5 @@ ALLOWED_REQUESTS = (
 
 
 def allowed_request(method: str, path: str) -> AllowedRequest | None:
-    """The entry for a request; None if it is not allowed."""
-    return next((one for one in ALLOWED_REQUESTS if one.fits(method, path)), None)
+    """Return the allowlist entry that matches a request, or None if the request is not allowed."""
+    return next((entry for entry in ALLOWED_REQUESTS if entry.fits(method, path)), None)

@@ -1,4 +1,4 @@
-"""`TunnelServer`: the voter's end of the reverse tunnel. Runs on one event loop."""
+"""`TunnelServer`: the voter side of the reverse tunnel. It runs on a single event loop."""
 
 from __future__ import annotations
 
@@ -22,41 +22,41 @@ from ringrift_cluster.relay.protocol import (
     encode_message,
 )
 
-#: requests that one node answers at a time
+#: Maximum number of concurrent relayed requests for each follower.
 MAX_OPEN_REQUESTS = 16
-#: channels of one voter
+#: Maximum number of open channels on one voter.
 MAX_CHANNELS = 4096
-#: the head of an answer is waited for this long
+#: Maximum time to wait for a response header.
 HEAD_S = 10.0
 
 
-class NoChannel(Exception):  # noqa: N818 - an answer
-    """The node holds no channel to this voter: nothing was sent."""
+class NoChannel(Exception):  # noqa: N818 - an expected outcome
+    """The request was not sent, because the follower has no open channel to this voter."""
 
 
-class TunnelBusy(Exception):  # noqa: N818 - an answer
-    """Too many requests or channels are open: nothing was sent."""
+class TunnelBusy(Exception):  # noqa: N818 - an expected outcome
+    """The request was not sent, because too many requests or channels are open."""
 
 
-class NoAnswer(Exception):  # noqa: N818 - an answer
-    """The request was sent, and no whole answer came back."""
+class NoAnswer(Exception):  # noqa: N818 - an expected outcome
+    """The request was sent, but no complete response was received."""
 
 
 class Channel:
-    """The open request of one follower, down which requests are sent to it."""
+    """A follower's long-lived HTTP request, whose response body carries relayed requests to that follower."""
 
     def __init__(self, node: str, since_s: float) -> None:
         self.node = node
         self.since_s = since_s
-        #: requests sent so far
+        #: Number of requests sent through this channel.
         self.requests = 0
         self.closed = False
         self._waiting: asyncio.Queue[bytes] = asyncio.Queue()
 
     def put(self, frame: bytes) -> None:
-        """Raises TunnelBusy."""
+        """Queue a request frame for the follower. Raises TunnelBusy if the queue is full."""
         if self._waiting.qsize() >= MAX_OPEN_REQUESTS:
-            raise TunnelBusy(f"the channel of {self.node} takes no more requests now; come back later")
+            raise TunnelBusy(f"too many requests are queued in the tunnel to {self.node}; retry later")
         self._waiting.put_nowait(frame)
         self.requests += 1
 
@@ -65,7 +65,7 @@ class Channel:
         self._waiting.put_nowait(BEAT)
 
     async def next_frame(self) -> bytes:
-        """The next frame, or a beat after a pause without one."""
+        """Return the next queued frame, or a keepalive if no frame arrives within `BEAT_S`."""
         try:
             async with asyncio.timeout(BEAT_S):
                 return await self._waiting.get()
@@ -74,10 +74,10 @@ class Channel:
 
 
 class RelayedAnswer:
-    """The answer of a follower while it arrives: its head, and its body in pieces.
+    """A streaming response from a follower, consisting of a header and body chunks.
 
-    An empty piece means that the follower is still at work. `pieces` raises NoAnswer or BrokenFrame when it breaks off.
-    Whoever asked calls `leave`, at its end or before it.
+    An empty chunk means that the follower is still processing the request. Iterating over `pieces` raises NoAnswer or
+    BrokenFrame if the response is interrupted. The caller must call `leave`, whether or not it reads the whole body.
     """
 
     def __init__(self, head: AnswerHead, pieces: AsyncGenerator[bytes, None], done: asyncio.Event) -> None:
@@ -90,30 +90,30 @@ class RelayedAnswer:
 
 
 class PendingAnswer:
-    """A request that was sent and whose answer has not begun."""
+    """A request that has been sent and is waiting for its response header."""
 
     def __init__(self, node: str) -> None:
         self.node = node
         self.begun: asyncio.Future[RelayedAnswer] = asyncio.get_running_loop().create_future()
-        #: whether the node has said that it works on it
+        #: Whether the follower has sent a keepalive for this request.
         self.alive = False
 
 
 class TunnelServer:
-    """Sends requests to followers through their channels, and matches the answers, which arrive as other requests."""
+    """Sends requests through the followers' channels and matches each incoming response to its request."""
 
     def __init__(self, new_id: Callable[[], str], clock: Callable[[], float] = time.monotonic) -> None:
         self._new_id = new_id
         self._clock = clock
         self.channels: dict[str, Channel] = {}
         self._pending: dict[str, PendingAnswer] = {}
-        #: requests under way, by node
+        #: Number of in-flight requests for each node.
         self.open_requests: Counter[str] = Counter()
         self.requests = 0
         self._closing = False
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the tunnel metrics of this voter."""
         return {
             "relay_channels": len(self.channels),
             "relay_requests_open": self.open_requests.total(),
@@ -121,7 +121,7 @@ class TunnelServer:
         }
 
     def close(self) -> None:
-        """End all channels, because this voter stops; the followers open them to other voters."""
+        """Close all channels because this voter is shutting down. The followers reconnect to other voters."""
         self._closing = True
         for channel in self.channels.values():
             channel.close()
@@ -129,20 +129,23 @@ class TunnelServer:
     # Channels
 
     def open_channel(self, node: str) -> Channel:
-        """A new channel of a node. It replaces an older one, whose end may not have been noticed. Raises TunnelBusy."""
+        """Open a channel for a node, replacing any previous channel, which may have failed undetected.
+
+        Raises TunnelBusy if this voter has too many channels.
+        """
         if node not in self.channels and len(self.channels) >= MAX_CHANNELS:
-            raise TunnelBusy(f"{MAX_CHANNELS} channels are open here; open it to another voter")
+            raise TunnelBusy(f"this voter has reached its limit of {MAX_CHANNELS} tunnel channels; use another voter")
         channel = Channel(node, self._clock())
-        if (older := self.channels.get(node)) is not None:
-            older.close()
+        if (previous := self.channels.get(node)) is not None:
+            previous.close()
         self.channels[node] = channel
         if self._closing:
             channel.close()
         return channel
 
     async def frames(self, channel: Channel) -> AsyncGenerator[bytes, None]:
-        """What is sent down a channel until it is closed."""
-        # At once, so that the node knows that it is open.
+        """Yield the frames to send through a channel until it is closed."""
+        # Send a keepalive immediately to confirm to the follower that the channel is open.
         yield BEAT
         while not channel.closed:
             yield await channel.next_frame()
@@ -157,43 +160,43 @@ class TunnelServer:
 
     # Requests
 
-    async def ask(self, node: str, ask: TunnelRequest) -> RelayedAnswer:
-        """Send a request to a node and wait until its answer begins.
+    async def ask(self, node: str, request: TunnelRequest) -> RelayedAnswer:
+        """Send a request to a node and wait for the response header.
 
-        Raises NoChannel, TunnelBusy (nothing was sent), NoAnswer.
+        Raises NoChannel or TunnelBusy if the request was not sent, or NoAnswer if the node did not respond.
         """
         channel = self.channels.get(node)
         if channel is None or channel.closed:
-            raise NoChannel(f"{node} holds no channel to this voter")
+            raise NoChannel(f"{node} has no open tunnel channel to this voter")
         if self.open_requests[node] >= MAX_OPEN_REQUESTS:
-            raise TunnelBusy(f"{node} is answering {MAX_OPEN_REQUESTS} requests already; come back later")
-        ask = structs.replace(ask, id=self._new_id())
+            raise TunnelBusy(f"{node} is already handling {MAX_OPEN_REQUESTS} relayed requests; retry later")
+        request = structs.replace(request, id=self._new_id())
         pending = PendingAnswer(node)
-        answer: RelayedAnswer | None = None
-        channel.put(encode_message(ask))
+        response: RelayedAnswer | None = None
+        channel.put(encode_message(request))
         self.requests += 1
-        self._pending[ask.id] = pending
+        self._pending[request.id] = pending
         self.open_requests[node] += 1
         try:
             async with asyncio.timeout(HEAD_S):
-                answer = await pending.begun
-            return answer
+                response = await pending.begun
+            return response
         except TimeoutError:
             if not pending.alive:
-                # The channel may be dead. If the node lives, it opens another one.
+                # The connection may be broken. If the node is still running, it opens a new channel.
                 channel.close()
-            raise NoAnswer(f"{node} did not answer within {HEAD_S:g} s") from None
+            raise NoAnswer(f"{node} did not respond within {HEAD_S:g} s") from None
         finally:
-            del self._pending[ask.id]
-            if answer is None:
+            del self._pending[request.id]
+            if response is None:
                 self._give_up(node, pending.begun)
 
-    def _give_up(self, node: str, begun: asyncio.Future[RelayedAnswer]) -> None:
-        """The caller no longer waits for that answer."""
-        if begun.done() and not begun.cancelled() and begun.exception() is None:
-            begun.result().leave()  # it began at the same moment
+    def _give_up(self, node: str, response_future: asyncio.Future[RelayedAnswer]) -> None:
+        """Release a request whose caller is no longer waiting for the response."""
+        if response_future.done() and not response_future.cancelled() and response_future.exception() is None:
+            response_future.result().leave()  # The response arrived just as the caller stopped waiting.
         else:
-            begun.cancel()
+            response_future.cancel()
             self._finished(node)
 
     def _finished(self, node: str) -> None:
@@ -204,27 +207,27 @@ class TunnelServer:
     async def receive_answer(
         self, id: str, node: str, receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
     ) -> bool:
-        """Take the request with which a node answers; returns when the answer is read. False: nobody waits for it.
+        """Pass a follower's response to the waiting caller, and return once the caller has finished reading it.
 
-        `node` is the one whose token it has, empty for a token that is good for all nodes. `receive` gives the ASGI
-        messages of the request.
-        Raises NoAnswer, BrokenFrame.
+        Returns False if no caller is waiting for the response. `node` is the node that the sender's token belongs to,
+        or empty if the token is valid for all nodes. `receive` returns the ASGI messages of the POST request that
+        carries the response. Raises NoAnswer or BrokenFrame.
         """
         pending = self._pending.get(id)
         if pending is None or pending.begun.done() or (node and node != pending.node):
             return False
-        begun = pending.begun
-        pieces = _pieces(receive, token_valid)
+        response_future = pending.begun
+        chunks = _pieces(receive, token_valid)
         try:
-            head = await _head(pieces, pending)
+            head = await _head(chunks, pending)
         except (NoAnswer, BrokenFrame) as error:
-            if not begun.done():
-                begun.set_exception(NoAnswer(f"{pending.node} did not answer: {error}"))
+            if not response_future.done():
+                response_future.set_exception(NoAnswer(f"{pending.node} did not respond: {error}"))
             raise
-        if head is None or begun.done():
+        if head is None or response_future.done():
             return False
         done = asyncio.Event()
-        begun.set_result(RelayedAnswer(head, pieces, done))
+        response_future.set_result(RelayedAnswer(head, chunks, done))
         try:
             await done.wait()
         finally:
@@ -232,35 +235,38 @@ class TunnelServer:
         return True
 
 
-async def _head(pieces: AsyncGenerator[bytes, None], pending: PendingAnswer) -> AnswerHead | None:
-    """The head, after any beats; None once nobody waits for it. Raises NoAnswer, BrokenFrame."""
-    async for payload in pieces:
+async def _head(chunks: AsyncGenerator[bytes, None], pending: PendingAnswer) -> AnswerHead | None:
+    """Return the response header, skipping keepalives, or None if the caller has stopped waiting.
+
+    Raises NoAnswer or BrokenFrame.
+    """
+    async for payload in chunks:
         if payload:
             return decode_head(payload)
         pending.alive = True
         if pending.begun.done():
             return None
-    raise BrokenFrame("the answer ends before its head")
+    raise BrokenFrame("the response ended before its header was received")
 
 
 async def _pieces(
     receive: Callable[[], Awaitable[Any]], token_valid: Callable[[], bool]
 ) -> AsyncGenerator[bytes, None]:
-    """The payloads of a body's frames, beats as empty ones. Raises NoAnswer, BrokenFrame."""
-    frames = ChannelDecoder()
+    """Yield the payload of each frame in a body, with b"" for a keepalive. Raises NoAnswer or BrokenFrame."""
+    decoder = ChannelDecoder()
     while True:
         try:
             async with asyncio.timeout(SILENCE_S):
                 message = await receive()
         except TimeoutError:
-            raise NoAnswer(f"it fell silent for {SILENCE_S:g} s") from None
+            raise NoAnswer(f"no data was received from the node for {SILENCE_S:g} s") from None
         if message["type"] == "http.disconnect":
-            raise NoAnswer("its connection broke")
+            raise NoAnswer("the connection to the node was lost")
         if not token_valid():
-            raise NoAnswer("its token is over")
-        for payload in frames.feed(message.get("body", b"")):
+            raise NoAnswer("the node's token has expired or was revoked")
+        for payload in decoder.feed(message.get("body", b"")):
             yield payload
         if not message.get("more_body", False):
-            if frames.unfinished:
-                raise BrokenFrame("the answer ends within a frame")
+            if decoder.unfinished:
+                raise BrokenFrame("the response ended in the middle of a frame")
             return
