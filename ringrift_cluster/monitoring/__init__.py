@@ -1,1 +1,1 @@
-"""What a voter remembers and tells operators: figures of a week, what they lead to, and alarms sent to a webhook."""
+"""Monitoring on voters: one week of metric history, trend-based alerts, and alert delivery to a webhook."""

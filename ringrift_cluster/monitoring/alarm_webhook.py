@@ -1,7 +1,8 @@
-"""Sends alarms to a webhook when they begin and when they are over.
+"""Notifies a webhook when an alert starts firing and when it is resolved.
 
-The leader sends those of `/status`; a voter that knows no leader sends that. Nothing is kept: what could not be
-delivered is tried again while it is still true, and a new leader may say again what the last one has said.
+The leader sends the alerts shown in `/status`, and a voter without a leader sends a `no_leader` alert. Delivery state
+is not persisted. An undelivered notification is retried while it still applies, and a new leader may repeat
+notifications that the previous leader sent.
 """
 
 from __future__ import annotations
@@ -22,14 +23,14 @@ from statemachine.replica import Replica, ReplicaError
 log = logging.getLogger("ringrift.alerts")
 
 LOOK_S = 10.0
-#: an alarm that begins or ends is told after this long, so that a flicker is not
+#: An alert must stay active or resolved for this long before it is sent, which suppresses flapping.
 SETTLE_S = 60.0
 BACKOFF = Backoff(10.0, 600.0)
 
 
 @dataclass(slots=True)
 class Alert:
-    """One alarm since it was first seen, and what the webhook knows of it."""
+    """A tracked alert: when it was first and last observed, and whether the webhook was notified."""
 
     sentence: str
     since_s: float
@@ -42,7 +43,7 @@ def name_of(alarm: Alarm) -> str:
 
 
 class Alerts:
-    """`look` is called again and again; it sends what has changed."""
+    """Tracks alerts and sends changes to the webhook on each call to `poll`."""
 
     def __init__(
         self,
@@ -52,7 +53,7 @@ class Alerts:
         trends: Callable[[], Sequence[Alarm]] = tuple,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`url` is where this node shows its dashboard; `trends` are alarms about what the figures lead to."""
+        """`url` is this node's dashboard URL. `trends` returns the alerts derived from metric trends."""
         self._replica = replica
         self._trends = trends
         self._monotonic_s = monotonic_s
@@ -63,7 +64,7 @@ class Alerts:
         self._next_s = 0.0
 
     async def run(self) -> None:
-        # Not the client of the node, which would send the node's token.
+        # Use a separate HTTP client, because the node's shared client would send the node's token to the webhook.
         async with httpx.AsyncClient(timeout=10.0, trust_env=False) as http:
             while True:
                 await asyncio.sleep(LOOK_S)
@@ -85,26 +86,26 @@ class Alerts:
                 self._known[name].told = True
 
     async def _present(self) -> dict[str, str]:
-        """Name and sentence of everything that this node should tell."""
+        """Return the messages of the active alerts that this node is responsible for sending, keyed by alert name."""
         status = self._replica.status()
         if status.leader_id is None:
-            return {"no_leader": f"voter {status.node_id} knows no leader, so nothing new is accepted"}
+            return {"no_leader": f"voter {status.node_id} has no leader, so it cannot accept writes"}
         if status.role != "leader":
             return {}
-        found = {
-            f"voter_silent/{name}": f"voter {name} is not heard"
+        voter_alerts = {
+            f"voter_silent/{name}": f"voter {name} is unreachable"
             for name in set(status.voters) - set(status.voters_heard)
         }
         try:
-            seen = (await self._replica.read(all_alarms)).value
+            state_alarms = (await self._replica.read(all_alarms)).value
         except ReplicaError:
-            return found
-        return found | {name_of(alarm): alarm.headline for alarm in (*seen, *self._trends())}
+            return voter_alerts
+        return voter_alerts | {name_of(alarm): alarm.headline for alarm in (*state_alarms, *self._trends())}
 
-    def _take(self, present: Mapping[str, str], now_s: float) -> None:
-        for name, sentence in present.items():
-            alert = self._known.setdefault(name, Alert(sentence, now_s, now_s))
-            alert.sentence, alert.seen_s = sentence, now_s
+    def _take(self, active: Mapping[str, str], now_s: float) -> None:
+        for name, message in active.items():
+            alert = self._known.setdefault(name, Alert(message, now_s, now_s))
+            alert.sentence, alert.seen_s = message, now_s
         for name, alert in list(self._known.items()):
             if not alert.told and alert.seen_s < now_s:
                 del self._known[name]
@@ -117,27 +118,27 @@ class Alerts:
                 yield name, "resolved"
 
     async def _send(self, http: httpx.AsyncClient, name: str, status: str) -> bool:
-        now, sentence = self._replica.status(), self._known[name].sentence
-        over = "over: " if status == "resolved" else ""
+        replica_status, message = self._replica.status(), self._known[name].sentence
+        prefix = "resolved: " if status == "resolved" else ""
         body = {
             "status": status,
             "alert": name,
-            "cluster": now.cluster_id,
-            "node": now.node_id,
-            "sentence": sentence,
+            "cluster": replica_status.cluster_id,
+            "node": replica_status.node_id,
+            "sentence": message,
             "dashboard": self._url,
             "at_ms": time.time_ns() // 1_000_000,
-            # what chats show
-            "text": f"ringrift-cluster: {over}{sentence} ({self._url})",
+            # Chat services display this field.
+            "text": f"ringrift-cluster: {prefix}{message} ({self._url})",
         }
         try:
-            answer = await http.post(self._webhook, json=body)
-            if answer.is_success:
+            response = await http.post(self._webhook, json=body)
+            if response.is_success:
                 log.info("event=alert_sent alert=%s status=%s", name, status)
                 return True
-            reason = f"it answered {answer.status_code}"
+            reason = f"the webhook returned HTTP {response.status_code}"
         except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:
-            # The address may hold a key, and errors may quote it.
+            # Log only the error type, because the message may include the webhook URL, which may contain a secret.
             reason = type(error).__name__
         log.warning("event=alert_not_sent alert=%s reason=%s", name, reason)
         return False

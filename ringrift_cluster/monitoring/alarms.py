@@ -1,4 +1,4 @@
-"""All alarms, found once for those who ask; what the figures of the last days lead to is in `trends`."""
+"""Collects and caches the alerts derived from the cluster state. Alerts based on metric history are in `trends`."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from statemachine.state import State
 
 
 def all_alarms(state: State) -> tuple[Alarm, ...]:
-    """What an operator should look at, as `/status`, the metrics and the webhook say it."""
+    """Return the active alerts, as reported by `/status`, the metrics and the webhook."""
     return (*late_work(state), *current.alarms(state), *idle_gpus.alarms(state))
 
 
 class Worries(NamedTuple):
-    #: why nothing runs although items wait
+    #: The reason why no jobs are running although work items are pending.
     stalled: Why | None
     alarms: tuple[Alarm, ...]
 
 
 class KnownWorries:
-    """What is worth a look now, or was lately."""
+    """A short-lived cache of the active alerts and of the reason why the work queue is stalled."""
 
     def __init__(self) -> None:
         self._kept = Kept[Worries]()

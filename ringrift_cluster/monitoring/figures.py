@@ -1,4 +1,4 @@
-"""The figures that are kept, by name: of the cluster, of each type of work and config, and of each machine."""
+"""Computes the metrics recorded in the history for the cluster and for each work type, game config and node."""
 
 from __future__ import annotations
 
@@ -11,65 +11,65 @@ from statemachine.schema.peers import Peer, PeerStatus
 from statemachine.schema.work import WorkStatus
 from statemachine.state import State
 
-#: machines that have figures of their own
+#: Maximum number of nodes for which per-node metrics are recorded.
 MAX_NODES = 250
 MAX_CONFIGS = 64
 
 
 def figures(state: State) -> dict[str, float]:
-    """What a state says by itself. O(machines and live jobs)."""
-    view = queries.overview(state)
-    found: dict[str, float] = {
+    """Return the metrics that can be read directly from the cluster state. Runs in O(nodes + active jobs)."""
+    overview = queries.overview(state)
+    metrics: dict[str, float] = {
         "jobs": state.index.live_total,
-        "pending": view.work_by_status[WorkStatus.PENDING],
-        "peers": view.peers_total,
-        "peers_alive": view.peers_by_status[PeerStatus.ALIVE],
+        "pending": overview.work_by_status[WorkStatus.PENDING],
+        "peers": overview.peers_total,
+        "peers_alive": overview.peers_by_status[PeerStatus.ALIVE],
         "gpus": 0,
         "gpus_busy": 0,
     }
-    found |= {f"jobs/{kind}": count for kind, count in view.live_jobs_by_type.items()}
-    found |= {f"pending/{kind}": counts.get(WorkStatus.PENDING, 0) for kind, counts in view.work_by_type.items()}
-    for number, (name, peer) in enumerate(sorted(state.peers.items())):
-        held = state.index.live_jobs_of(name)
-        found["gpus"] += len(peer.facts.gpus)
-        found["gpus_busy"] += len({gpu for job in held for gpu in state.jobs[job].gpus})
-        if number < MAX_NODES and peer.status is not PeerStatus.DEAD:
-            found |= {f"node/{name}/{key}": value for key, value in _of_machine(peer, len(held)).items()}
-    return found
+    metrics |= {f"jobs/{kind}": count for kind, count in overview.live_jobs_by_type.items()}
+    metrics |= {f"pending/{kind}": counts.get(WorkStatus.PENDING, 0) for kind, counts in overview.work_by_type.items()}
+    for position, (name, peer) in enumerate(sorted(state.peers.items())):
+        job_ids = state.index.live_jobs_of(name)
+        metrics["gpus"] += len(peer.facts.gpus)
+        metrics["gpus_busy"] += len({gpu for job in job_ids for gpu in state.jobs[job].gpus})
+        if position < MAX_NODES and peer.status is not PeerStatus.DEAD:
+            metrics |= {f"node/{name}/{key}": value for key, value in _of_machine(peer, len(job_ids)).items()}
+    return metrics
 
 
 def _of_machine(peer: Peer, jobs: int) -> dict[str, float]:
     facts = peer.facts
-    found: dict[str, float] = {"jobs": jobs}
+    metrics: dict[str, float] = {"jobs": jobs}
     if facts.disk_bytes:
-        found["disk_free"] = facts.disk_free_bytes
+        metrics["disk_free"] = facts.disk_free_bytes
     if peer.load:
-        found |= {"cpu_busy": peer.load.cpu_busy_percent, "memory_free": peer.load.ram_free_bytes}
+        metrics |= {"cpu_busy": peer.load.cpu_busy_percent, "memory_free": peer.load.ram_free_bytes}
     if facts.gpus:
-        found["gpu_busy"] = sum(gpu.busy_percent for gpu in facts.gpus) / len(facts.gpus)
-    return found
+        metrics["gpu_busy"] = sum(gpu.busy_percent for gpu in facts.gpus) / len(facts.gpus)
+    return metrics
 
 
 def totals(state: State) -> dict[str, int]:
-    """Counters of which the figures are the growth in an hour."""
-    rows = list(islice(state.totals.values(), MAX_CONFIGS))
-    games = {f"games_per_hour/{row.config}": row.games for row in rows}
+    """Return the cumulative game counters, keyed by the names of the hourly rates derived from them."""
+    config_totals = list(islice(state.totals.values(), MAX_CONFIGS))
+    games = {f"games_per_hour/{row.config}": row.games for row in config_totals}
     return {**games, "games_per_hour": sum(row.games for row in state.totals.values())}
 
 
 def growth(before: Mapping[str, int], now: Mapping[str, int], minutes: int) -> dict[str, float]:
-    """How much each counter grew, as if for an hour."""
+    """Return the increase of each counter, scaled to a rate per hour."""
     return {name: (value - before.get(name, 0)) * 60 / minutes for name, value in now.items()}
 
 
 def counter_of(rate: str) -> str:
-    """The series that has the counter itself."""
+    """Return the name of the cumulative counter series from which the hourly `rate` series is derived."""
     return rate.replace("_per_hour", "", 1)
 
 
 def strength(champions: Mapping[str, Ranking]) -> dict[str, float]:
-    """The ratings of the configs' champions with their standard errors."""
-    found: dict[str, float] = {}
-    for config, row in champions.items():
-        found |= {f"elo/{config}": round(row.elo, 1), f"elo_error/{config}": round(row.stderr, 1)}
-    return found
+    """Return the Elo rating and standard error of each game config's champion as metrics."""
+    metrics: dict[str, float] = {}
+    for config, ranking in champions.items():
+        metrics |= {f"elo/{config}": round(ranking.elo, 1), f"elo_error/{config}": round(ranking.stderr, 1)}
+    return metrics

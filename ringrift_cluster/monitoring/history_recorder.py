@@ -1,4 +1,4 @@
-"""Notes the figures of each minute on this voter, and looks where they lead."""
+"""Records metrics on this voter once a minute and derives alerts from their trends."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ READY_EVERY_S = 0.5
 
 
 class HistoryRecorder:
-    """`alarms` are what the trends warn of, as of the last look."""
+    """Records the metric history. `alarms` holds the alerts from the most recent trend check."""
 
     def __init__(self, replica: Replica, ratings: Ratings, store: HistoryStore, wall_ms: Callable[[], int]) -> None:
         self.alarms: tuple[Alarm, ...] = ()
@@ -39,7 +39,7 @@ class HistoryRecorder:
         self._looked_min = 0
 
     async def run(self) -> None:
-        """Begins once the log is applied; before that the counters are too low."""
+        """Record metrics every minute, starting once the replica has caught up and its counters are current."""
         ready = False
         while True:
             ready = ready or self._replica.status().ready
@@ -48,7 +48,7 @@ class HistoryRecorder:
             await asyncio.sleep(MINUTE_S - self._wall_ms() / 1000 % MINUTE_S if ready else READY_EVERY_S)
 
     async def note(self) -> None:
-        """Write the present figures. A minute in which there is no state, or no room on the disk, is left out."""
+        """Record the current metrics. Skip this minute if the cluster state is unavailable or the disk is full."""
         minute = self._wall_ms() // (1000 * MINUTE_S)
         try:
             values = await self._figures(minute)
@@ -60,22 +60,27 @@ class HistoryRecorder:
             log.warning("event=history_not_written reason=%s", error)
 
     async def _figures(self, minute: int) -> dict[str, float]:
-        def ask(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
+        def read_metrics(state: State) -> tuple[dict[str, float], dict[str, int], list[ConfigResults]]:
             champions = list(state.index.champions)[:MAX_CONFIGS]
             return figures(state), totals(state), [table_of(state, name) for name in champions]
 
-        found, counted, tables = (await self._replica.read(ask)).value
+        metrics, current_totals, tables = (await self._replica.read(read_metrics)).value
         if self._totals and minute > self._totals_min:
-            found |= growth(self._totals, counted, minute - self._totals_min)
-            new = {counter_of(name): 0.0 for name in counted.keys() - self._totals.keys()}
-            await asyncio.to_thread(self._store.add, self._totals_min, new)
-        self._totals, self._totals_min = counted, minute
-        rated = {table.config: champion_among(await self._ratings.of(table)) for table in tables}
-        champions = {config: row for config, row in rated.items() if row is not None and row.games}
-        own = f"node/{self._replica.status().node_id}"
-        machine = {f"{own}/cpu_busy": psutil.cpu_percent(), f"{own}/memory_free": psutil.virtual_memory().available}
-        counters = {counter_of(name): value for name, value in counted.items()}
-        return {**found, **counters, **strength(champions), **machine}
+            metrics |= growth(self._totals, current_totals, minute - self._totals_min)
+            new_counters = {counter_of(name): 0.0 for name in current_totals.keys() - self._totals.keys()}
+            await asyncio.to_thread(self._store.add, self._totals_min, new_counters)
+        self._totals, self._totals_min = current_totals, minute
+        champion_rankings = {table.config: champion_among(await self._ratings.of(table)) for table in tables}
+        champions = {
+            config: ranking for config, ranking in champion_rankings.items() if ranking is not None and ranking.games
+        }
+        node_prefix = f"node/{self._replica.status().node_id}"
+        local_metrics = {
+            f"{node_prefix}/cpu_busy": psutil.cpu_percent(),
+            f"{node_prefix}/memory_free": psutil.virtual_memory().available,
+        }
+        counters = {counter_of(name): value for name, value in current_totals.items()}
+        return {**metrics, **counters, **strength(champions), **local_metrics}
 
     def _trends(self, minute: int) -> tuple[Alarm, ...]:
         recent = self._store.read(trends.PATTERNS, minute - trends.WINDOW_MIN, minute, trends.STEP_MIN)

@@ -1,7 +1,7 @@
-"""Figures over time, one value a minute for a week, in an SQLite file of this voter.
+"""Stores one week of metric history, at one-minute resolution, in a local SQLite file on each voter.
 
-An unchanged value is written every ten minutes only, and it counts for as long. Methods block; they may be called from
-several threads.
+An unchanged value is written only every 10 minutes, and each value remains valid for that long. All methods are
+blocking and thread-safe.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from executors.storage.disk_errors import is_damage, trouble_with
 log = logging.getLogger("ringrift.history")
 
 MINUTE_S = 60
-#: an unchanged value is written again after this long, so a gap longer than that is a gap
+#: An unchanged value is rewritten at this interval, so a longer gap between samples means that data is missing.
 REPEAT_MIN = 10
-#: a week, and the value that counts at its beginning
+#: Retention period: one week, plus enough to retain the sample that is valid at the start of that week.
 KEEP_MIN = 7 * 24 * 60 + REPEAT_MIN
-#: when the file is larger, less than a week is kept
+#: If the database exceeds this size, less than one week of history is retained.
 MAX_BYTES = 64 * 1024 * 1024
 PRUNE_EVERY_MIN = 60
 
@@ -39,65 +39,68 @@ Values = list[float | None]
 
 
 class HistoryStore:
-    """The file is made on first use; a damaged one is replaced, since nothing depends on it."""
+    """The metric history database. It is created on first use and recreated if corrupt, since it is not essential."""
 
     def __init__(self, path: Path, *, max_bytes: int = MAX_BYTES) -> None:
         self._path = path
         self._max_bytes = max_bytes
         self._lock = threading.Lock()
         self._ids: dict[str, int] = {}
-        #: the last value written of each series, and when
+        #: The most recently written value of each series, and the minute in which it was written.
         self._written: dict[str, tuple[float, int]] = {}
         self._pruned_min = 0
 
     def add(self, minute: int, values: Mapping[str, float]) -> None:
-        """Write the values of one minute. Raises DiskTrouble."""
+        """Write the metric values for one minute. Raises DiskTrouble."""
         with self._opened() as db:
-            fresh = {name: value for name, value in values.items() if self._is_due(name, value, minute)}
-            for name in fresh.keys() - self._ids.keys():
+            due_values = {name: value for name, value in values.items() if self._is_due(name, value, minute)}
+            for name in due_values.keys() - self._ids.keys():
                 db.execute("INSERT OR IGNORE INTO series (name) VALUES (?)", (name,))
                 self._ids[name] = db.execute("SELECT id FROM series WHERE name = ?", (name,)).fetchone()[0]
-            rows = [(self._ids[name], minute, value) for name, value in fresh.items()]
+            rows = [(self._ids[name], minute, value) for name, value in due_values.items()]
             db.executemany("INSERT OR REPLACE INTO points VALUES (?, ?, ?)", rows)
             if minute - self._pruned_min >= PRUNE_EVERY_MIN:
                 self._prune(db, minute)
-        self._written |= {name: (value, minute) for name, value in fresh.items()}
+        self._written |= {name: (value, minute) for name, value in due_values.items()}
 
     def _is_due(self, name: str, value: float, minute: int) -> bool:
-        old, at = self._written.get(name, (None, 0))
-        return value != old or not 0 <= minute - at < REPEAT_MIN
+        last_value, last_minute = self._written.get(name, (None, 0))
+        return value != last_value or not 0 <= minute - last_minute < REPEAT_MIN
 
     def read(
-        self, wanted: Iterable[str], begin_min: int, end_min: int, step_min: int, most: int = 10**9
+        self, names_or_patterns: Iterable[str], begin_min: int, end_min: int, step_min: int, max_values: int = 10**9
     ) -> dict[str, Values]:
-        """Means over steps from `begin_min` up to `end_min`, None where nothing was written.
+        """Return the mean of each series for each step from `begin_min` to `end_min`, with None for missing data.
 
-        A name may be a pattern such as `elo/*`. Raises DiskTrouble, OverflowError for more than `most` values.
+        A series name may be a glob pattern such as `elo/*`. Raises DiskTrouble, or OverflowError if the number of
+        values would exceed the given limit.
         """
-        patterns = tuple(wanted)
+        patterns = tuple(names_or_patterns)
         with self._opened() as db:
             names = sorted(name for name in self._ids if any(name == p or fnmatchcase(name, p) for p in patterns))
             count = len(names) * -(-(end_min - begin_min) // step_min)
-            if count > most:
-                raise OverflowError(f"{len(names)} series have {count} values, {most} are given at most")
-            found = {}
+            if count > max_values:
+                raise OverflowError(
+                    f"the query matches {len(names)} series with {count} values, but the limit is {max_values}"
+                )
+            series = {}
             for name in names:
                 rows = db.execute(
                     "SELECT minute, value FROM points WHERE series = ? AND minute > ? AND minute < ? ORDER BY minute",
                     (self._ids[name], begin_min - REPEAT_MIN, end_min),
                 ).fetchall()
-                found[name] = means(rows, begin_min, end_min, step_min)
-            return found
+                series[name] = means(rows, begin_min, end_min, step_min)
+            return series
 
     def counts(self, counters: Iterable[str], minute: int) -> dict[str, int]:
-        """What each counter was at a minute, without those of which that was not noted. Raises DiskTrouble."""
+        """Return the value of each counter at `minute`, omitting counters with no data then. Raises DiskTrouble."""
         with self._opened() as db:
-            found = {name: _count_at(db, self._ids[name], minute) for name in counters if name in self._ids}
-        return {name: round(count) for name, count in found.items() if count is not None}
+            values = {name: _count_at(db, self._ids[name], minute) for name in counters if name in self._ids}
+        return {name: round(count) for name, count in values.items() if count is not None}
 
     @contextmanager
     def _opened(self) -> Iterator[sqlite3.Connection]:
-        """The database for one call, whose changes are committed at its end. Raises DiskTrouble."""
+        """Open the database for one operation and commit the changes on exit. Raises DiskTrouble."""
         with self._lock:
             try:
                 try:
@@ -111,7 +114,7 @@ class HistoryStore:
                     yield db
             except (sqlite3.Error, OSError) as error:
                 if is_damage(error):
-                    self._remove(error)  # the next call begins a new one
+                    self._remove(error)  # The next call creates a new database.
                 raise trouble_with(self._path, error) from error
 
     def _remove(self, damage: Exception) -> None:
@@ -122,10 +125,10 @@ class HistoryStore:
 
     def _connect(self) -> sqlite3.Connection:
         self._path.parent.mkdir(parents=True, exist_ok=True)
-        self._path.touch(0o600)  # the files beside it get the same mode
+        self._path.touch(0o600)  # SQLite gives its WAL and shared-memory files the same mode.
         db = sqlite3.connect(self._path, timeout=5)
         try:
-            # A crash may cost the last minutes, never the file.
+            # With these settings, a crash may lose the most recent samples but does not corrupt the file.
             db.executescript(f"PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; {SCHEMA}")
             self._ids = dict(db.execute("SELECT name, id FROM series"))
         except BaseException:
@@ -134,12 +137,12 @@ class HistoryStore:
         return db
 
     def _prune(self, db: sqlite3.Connection, minute: int) -> None:
-        """Delete what is too old, or older than there is room for."""
-        keep = KEEP_MIN
-        self._delete_before(db, minute - keep)
-        while keep > PRUNE_EVERY_MIN and self._used_bytes(db) > self._max_bytes:
-            keep //= 2
-            self._delete_before(db, minute - keep)
+        """Delete samples older than the retention period, and more if the database exceeds its size limit."""
+        retention_min = KEEP_MIN
+        self._delete_before(db, minute - retention_min)
+        while retention_min > PRUNE_EVERY_MIN and self._used_bytes(db) > self._max_bytes:
+            retention_min //= 2
+            self._delete_before(db, minute - retention_min)
         for name, series in list(self._ids.items()):
             if db.execute("SELECT 1 FROM points WHERE series = ? LIMIT 1", (series,)).fetchone() is None:
                 db.execute("DELETE FROM series WHERE id = ?", (series,))
@@ -149,30 +152,34 @@ class HistoryStore:
 
     def _delete_before(self, db: sqlite3.Connection, minute: int) -> None:
         db.executemany(
-            "DELETE FROM points WHERE series = ? AND minute < ?", [(one, minute) for one in self._ids.values()]
+            "DELETE FROM points WHERE series = ? AND minute < ?",
+            [(series_id, minute) for series_id in self._ids.values()],
         )
 
     def _used_bytes(self, db: sqlite3.Connection) -> int:
-        pages, free, size = (
+        pages, free_pages, page_size = (
             db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("page_count", "freelist_count", "page_size")
         )
-        return int((pages - free) * size)
+        return int((pages - free_pages) * page_size)
 
 
 def _count_at(db: sqlite3.Connection, series: int, minute: int) -> float | None:
-    """What a counter, which only grows, was at a minute; None in a gap in which it grew."""
-    point = "SELECT minute, value FROM points WHERE series = ? AND minute"
-    at, before = db.execute(f"{point} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone() or (0, 0.0)
-    _, after = db.execute(f"{point} > ? ORDER BY minute LIMIT 1", (series, minute)).fetchone() or (0, None)
-    return before if minute - at <= REPEAT_MIN or before == after else None
+    """Return the value of an increasing counter at `minute`, or None if it increased during a gap in the data."""
+    query = "SELECT minute, value FROM points WHERE series = ? AND minute"
+    sample_min, before = db.execute(f"{query} <= ? ORDER BY minute DESC LIMIT 1", (series, minute)).fetchone() or (
+        0,
+        0.0,
+    )
+    _, after = db.execute(f"{query} > ? ORDER BY minute LIMIT 1", (series, minute)).fetchone() or (0, None)
+    return before if minute - sample_min <= REPEAT_MIN or before == after else None
 
 
 def means(rows: Iterable[tuple[int, float]], begin_min: int, end_min: int, step_min: int) -> Values:
-    """The mean of each step. A value counts until the next one, for ten minutes at most."""
+    """Return the time-weighted mean for each step. A sample is valid until the next one, for at most 10 minutes."""
     count = max(-(-(end_min - begin_min) // step_min), 0)
     sums, minutes = [0.0] * count, [0] * count
-    for (at, value), (following, _) in pairwise([*rows, (end_min, 0.0)]):
-        first, last = max(at, begin_min), min(following, at + REPEAT_MIN, end_min)
+    for (sample_min, value), (next_sample_min, _) in pairwise([*rows, (end_min, 0.0)]):
+        first, last = max(sample_min, begin_min), min(next_sample_min, sample_min + REPEAT_MIN, end_min)
         while first < last:
             step = (first - begin_min) // step_min
             until = min(begin_min + (step + 1) * step_min, last)

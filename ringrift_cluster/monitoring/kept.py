@@ -1,4 +1,4 @@
-"""Answers that take a turn of placement: in a large cluster they are found once for all who ask."""
+"""A short-lived cache for results that require a scheduling pass, which is expensive in a large cluster."""
 
 from __future__ import annotations
 
@@ -7,31 +7,31 @@ from typing import Generic, TypeVar
 
 from statemachine.state import State
 
-#: in clusters of so many machines they are found anew for everybody
+#: Caching is disabled in clusters with at most this many nodes.
 SMALL = 20
-#: in larger ones an answer is kept for so long, and for each machine more a little longer
+#: Base time to live (TTL) of a cached result, and the additional TTL for each node above `SMALL`.
 KEPT_MS, MORE_MS = 2_000, 25
 
 T = TypeVar("T")
 
 
 class Kept(Generic[T]):
-    """The last answer to each question, and when it was found by the clock of the cluster.
+    """Caches the latest result for each key, with a time to live (TTL) measured on the cluster clock.
 
-    ``times`` is how much longer than an alarm an answer may be kept.
+    `times` is a multiplier for the default TTL, which is the TTL used for alerts.
     """
 
     def __init__(self, times: int = 1) -> None:
         self._times = times
         self._last: dict[str, tuple[int, T]] = {}
 
-    def get(self, state: State, question: str, find: Callable[[], T]) -> T:
-        """What holds now, or held lately."""
-        more = len(state.peers) - SMALL
-        keep_ms = self._times * (KEPT_MS + MORE_MS * more) if more > 0 else 0
-        last = self._last.get(question)
-        if last is not None and 0 <= state.now_ms - last[0] < keep_ms:
-            return last[1]
-        found = find()
-        self._last[question] = state.now_ms, found
-        return found
+    def get(self, state: State, key: str, compute: Callable[[], T]) -> T:
+        """Return the cached result for the key, recomputing it if it is missing or has expired."""
+        extra_nodes = len(state.peers) - SMALL
+        ttl_ms = self._times * (KEPT_MS + MORE_MS * extra_nodes) if extra_nodes > 0 else 0
+        cached = self._last.get(key)
+        if cached is not None and 0 <= state.now_ms - cached[0] < ttl_ms:
+            return cached[1]
+        result = compute()
+        self._last[key] = state.now_ms, result
+        return result

@@ -1,4 +1,4 @@
-"""Ratings of configs and plans, each kept until its results change, and the interval that is shown with them."""
+"""Caches the Elo ratings of each game config and match plan until its results change."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from statemachine.evaluation.elo import PINNED, models_among, rankings
 from statemachine.query_results import Ranking
 from statemachine.tallies import ConfigResults
 
-#: how often the truth is outside of an interval that is shown
+#: Probability that the true value lies outside a displayed confidence interval.
 INTERVAL_ERROR = 0.05
 
 
 class Fit(NamedTuple):
-    """The ratings of one config or plan, best first, and of its models, each as it plays most: by generation, and the
-    champions in the order in which they became that."""
+    """The fitted ratings of one game config or match plan.
+
+    `all` lists every player, best first. `models` lists each model with its most-played settings, by generation.
+    `champions` lists the promoted models in order of promotion.
+    """
 
     all: list[Ranking]
     models: list[Ranking]
@@ -26,7 +29,7 @@ class Fit(NamedTuple):
 
 
 class Ratings:
-    """The last fit of each config or plan, with the results that it was made from."""
+    """Caches the latest rating fit of each game config or match plan, with the results that it was computed from."""
 
     def __init__(self) -> None:
         self._fits: dict[str, tuple[ConfigResults, Fit]] = {}
@@ -34,31 +37,33 @@ class Ratings:
         self._pools: dict[str, Pool] = {}
 
     async def of(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> list[Ranking]:
-        """The ratings of one config or plan."""
+        """Return the ratings of all players in one game config or match plan."""
         return (await self.fit(table, pinned)).all
 
     async def fit(self, table: ConfigResults, pinned: Mapping[str, float] = PINNED) -> Fit:
-        """Fitted off the event loop, once for all who ask meanwhile."""
+        """Fit the ratings in a worker thread, unless they are cached. Concurrent callers share one computation."""
         async with self._locks[table.config]:
-            kept = self._fits.get(table.config)
-            if kept is not None and (kept[0] is table or kept[0] == table):
-                return kept[1]
+            cached = self._fits.get(table.config)
+            if cached is not None and (cached[0] is table or cached[0] == table):
+                return cached[1]
             fitted = await asyncio.to_thread(_fit, table, pinned)
             self._fits[table.config] = (table, fitted)
             return fitted
 
     def pool(self, table: ConfigResults) -> Pool:
-        """The ratings of a config with its branches, fitted when they are asked for."""
-        kept = self._pools.get(table.config)
-        if kept is None or kept.table is not table:
-            kept = self._pools[table.config] = Pool(table)
-        return kept
+        """Return the combined ratings of a game config and its experiment branches, which are fitted on demand."""
+        cached = self._pools.get(table.config)
+        if cached is None or cached.table is not table:
+            cached = self._pools[table.config] = Pool(table)
+        return cached
 
 
 def _fit(table: ConfigResults, pinned: Mapping[str, float]) -> Fit:
-    found, known = rankings(table, pinned), table.models
-    models = [row for row in models_among(found) if row.model in known]
-    models.sort(key=lambda row: (row.generation, known[row.model].created_at_ms))
-    champions = [row for row in models if known[row.model].promoted_at_ms]
-    champions.sort(key=lambda row: (known[row.model].promoted_at_ms, known[row.model].created_at_ms))
-    return Fit(found, models, champions)
+    all_rankings, model_records = rankings(table, pinned), table.models
+    models = [ranking for ranking in models_among(all_rankings) if ranking.model in model_records]
+    models.sort(key=lambda ranking: (ranking.generation, model_records[ranking.model].created_at_ms))
+    champions = [ranking for ranking in models if model_records[ranking.model].promoted_at_ms]
+    champions.sort(
+        key=lambda ranking: (model_records[ranking.model].promoted_at_ms, model_records[ranking.model].created_at_ms)
+    )
+    return Fit(all_rankings, models, champions)
