@@ -1,4 +1,4 @@
-"""`ringrift-node demo`: a whole cluster on this machine, for demonstration and development."""
+"""`ringrift-node demo`: runs a complete cluster on the local machine, for demonstration and development."""
 
 from __future__ import annotations
 

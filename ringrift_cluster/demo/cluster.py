@@ -1,6 +1,6 @@
-"""Starts the nodes of a development cluster, restarts those that die, and stops them, as a service manager would.
+"""Starts, restarts and stops the node processes of the demo cluster, like a service manager.
 
-Nodes exit when this process is gone, so even a `kill -9` of it leaves nothing behind.
+The nodes exit when their parent process exits, so even `kill -9` of the demo leaves no processes running.
 """
 
 from __future__ import annotations
@@ -25,32 +25,32 @@ from executors.backoff import Backoff
 from executors.process.control import SHIM_VARIABLE
 from ringrift_cluster.config.node_settings import names_of_variables
 
-#: only a directory with this file is emptied by --fresh
+#: File that identifies a demo data directory. `--fresh` only deletes a directory that contains this file.
 MARKER = "cluster.json"
-#: ports a node takes: HTTP and Raft
+#: Each node uses one port for HTTP and one for Raft.
 PORTS_PER_NODE = 2
-#: environment variables by which shims and workloads are found
+#: Environment variables that identify shim and workload processes.
 _MARKS = (SHIM_VARIABLE, "RINGRIFT_JOB_DIR")
-#: before a node that died is started again
+#: Delay before a node that exited is restarted.
 BACKOFF = Backoff(0.5, 8.0)
-#: a node that lived this long is not dying in a row
+#: The restart backoff is reset if a node ran for longer than this before it exited.
 SETTLED_S = 20.0
 
 
 class DemoError(Exception):
-    """Why the cluster cannot run, in one sentence."""
+    """The demo cluster cannot run. The message explains why."""
 
 
 @dataclass(frozen=True)
 class DemoPlan:
-    """The nodes and their ports; stored in the data directory, so that a second start resumes the same cluster."""
+    """The nodes and ports of the demo cluster, stored in the data directory so that a later run can resume it."""
 
     base_port: int
     voters: int
     followers: int
 
     def __str__(self) -> str:
-        return f"{self.voters} voters and {self.followers} followers from port {self.base_port}"
+        return f"a cluster (voters: {self.voters}, followers: {self.followers}, base port: {self.base_port})"
 
     @property
     def names(self) -> list[str]:
@@ -79,13 +79,13 @@ class _Node:
 
 @dataclass
 class NodeProcesses:
-    """The processes of a plan."""
+    """Manages the node processes of a `DemoPlan`."""
 
     plan: DemoPlan
     folder: Path
     cpu_slots: int
     nodes: dict[str, _Node] = field(default_factory=dict)
-    #: sentences about deaths and restarts, newest last
+    #: Messages about node exits and restarts, oldest first.
     story: list[str] = field(default_factory=list)
 
     def start(self) -> None:
@@ -94,20 +94,20 @@ class NodeProcesses:
             self._launch(self.nodes[name])
 
     def restart_dead(self) -> None:
-        """Restart nodes that died, each after its pause."""
+        """Restart each node that has exited, once its backoff delay has passed."""
         now = time.monotonic()
         for node in self.nodes.values():
             if node.process is not None:
-                code = node.process.poll()
-                if code is None:
+                exit_code = node.process.poll()
+                if exit_code is None:
                     continue
-                lived = now - node.started_s
-                node.deaths_in_row = 1 if lived > SETTLED_S else node.deaths_in_row + 1
+                uptime_s = now - node.started_s
+                node.deaths_in_row = 1 if uptime_s > SETTLED_S else node.deaths_in_row + 1
                 node.process = None
-                pause = BACKOFF.pause_s(node.deaths_in_row)
-                node.next_start_s = now + pause
-                cause = f"signal {-code}" if code < 0 else f"exit code {code}"
-                self.story.append(f"{node.name} ended with {cause}; it is started again in {pause:g} s")
+                delay_s = BACKOFF.pause_s(node.deaths_in_row)
+                node.next_start_s = now + delay_s
+                cause = f"signal {-exit_code}" if exit_code < 0 else f"exit code {exit_code}"
+                self.story.append(f"{node.name} exited with {cause}; restarting it in {delay_s:g} s")
             elif now >= node.next_start_s:
                 self._launch(node)
 
@@ -116,7 +116,7 @@ class NodeProcesses:
         return process.pid if process else None
 
     def log_tail(self, name: str) -> str:
-        """The end of a node's log, for an error message."""
+        """Return the last lines of a node's log, for use in an error message."""
         path = self.log_file(name)
         if not path.exists():
             return ""
@@ -126,9 +126,9 @@ class NodeProcesses:
         return self.folder / name / "node.log"
 
     def stop(self, timeout_s: float = 25.0) -> list[str]:
-        """Stop every node and its jobs; returns the names of those that had to be killed.
+        """Stop every node and its jobs, and return the names of the nodes that had to be killed.
 
-        Followers go first, so that their last reports still find voters.
+        Followers are stopped first so that they can still send their final reports to the voters.
         """
         killed = []
         for names in (self.plan.names[self.plan.voters :], self.plan.names[: self.plan.voters]):
@@ -151,47 +151,47 @@ class NodeProcesses:
                     killed.append(name)
         return killed
 
-    def end_job_processes(self, grace_s: float = 5.0, vanish_s: float = 5.0) -> int:
-        """End shims and workloads whose node died before it could stop them; returns the number of processes.
+    def end_job_processes(self, grace_s: float = 5.0, kill_timeout_s: float = 5.0) -> int:
+        """Terminate shims and workloads left behind by crashed nodes, and return the number of processes.
 
-        To be called when the nodes have stopped. Without it they would live until their leases are over.
+        Call this after the nodes have stopped. Otherwise these processes keep running until their leases expire.
         """
-        ended: set[int] = set()
-        for number, within_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, vanish_s)):
-            deadline = time.monotonic() + within_s
-            while found := self._job_processes():
-                if new := [p for p in found if number == signal.SIGKILL or p.pid not in ended]:
-                    _signal(new, number)
-                ended |= {process.pid for process in found}
+        signalled_pids: set[int] = set()
+        for signal_number, timeout_s in ((signal.SIGTERM, grace_s), (signal.SIGKILL, kill_timeout_s)):
+            deadline = time.monotonic() + timeout_s
+            while processes := self._job_processes():
+                if targets := [p for p in processes if signal_number == signal.SIGKILL or p.pid not in signalled_pids]:
+                    _signal(targets, signal_number)
+                signalled_pids |= {process.pid for process in processes}
                 if time.monotonic() > deadline:
                     break
-                time.sleep(0.05)  # most are not our children: there is nothing to wait on
-        return len(ended)
+                time.sleep(0.05)  # Poll, because wait() only works for child processes.
+        return len(signalled_pids)
 
     def _job_processes(self) -> list[psutil.Process]:
-        """Processes with a job directory of this cluster in their environment."""
-        home = self.folder.resolve()
-        found = []
+        """Return the processes whose environment refers to a job directory of this cluster."""
+        data_dir = self.folder.resolve()
+        processes = []
         for process in psutil.process_iter():
             with contextlib.suppress(psutil.Error):
                 if process.pid == os.getpid() or process.status() == psutil.STATUS_ZOMBIE:
                     continue
                 environment = process.environ()
                 folders = [environment[name] for name in _MARKS if environment.get(name)]
-                if any(Path(folder).resolve().is_relative_to(home) for folder in folders):
-                    found.append(process)
-        return found
+                if any(Path(folder).resolve().is_relative_to(data_dir) for folder in folders):
+                    processes.append(process)
+        return processes
 
     def _launch(self, node: _Node) -> None:
-        home = self.folder / node.name
-        home.mkdir(parents=True, exist_ok=True)
-        votes = node.name in self.plan.names[: self.plan.voters]
+        node_dir = self.folder / node.name
+        node_dir.mkdir(parents=True, exist_ok=True)
+        is_voter = node.name in self.plan.names[: self.plan.voters]
         command = [
             *(sys.executable, "-m", "ringrift_cluster", "serve"),
             *("--node-id", node.name, "--cluster", self.plan.cluster),
-            *("--role", "voter" if votes else "follower"),
-            *("--port", str(self.plan.port(node.name)), "--data-dir", str(home)),
-            *("--cpu-slots", "0" if votes else str(self.cpu_slots)),
+            *("--role", "voter" if is_voter else "follower"),
+            *("--port", str(self.plan.port(node.name)), "--data-dir", str(node_dir)),
+            *("--cpu-slots", "0" if is_voter else str(self.cpu_slots)),
             *("--progress-every-s", "2", "--stop-jobs", "--exit-with-parent", str(os.getpid())),
         ]
         with self.log_file(node.name).open("ab") as log:
@@ -199,7 +199,7 @@ class NodeProcesses:
         node.started_s = time.monotonic()
 
     def _spawn(self, command: list[str], log: BinaryIO) -> subprocess.Popen[bytes]:
-        # Its own session: a Ctrl-C at the terminal reaches this process alone, which then stops the nodes in order.
+        # A separate session ensures that Ctrl-C reaches only the demo process, which then stops the nodes in order.
         return subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -211,31 +211,34 @@ class NodeProcesses:
 
 
 def _environment() -> dict[str, str]:
-    """This shell's variables but for settings of nodes, which belong to another cluster."""
-    others = {*names_of_variables(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
-    return {name: value for name, value in os.environ.items() if name not in others}
+    """Return the current environment without node settings, which would belong to another cluster."""
+    excluded = {*names_of_variables(), "RINGRIFT_CONFIG"} - {"RINGRIFT_LOG_LEVEL"}
+    return {name: value for name, value in os.environ.items() if name not in excluded}
 
 
-def _signal(processes: list[psutil.Process], number: signal.Signals) -> None:
-    """Signal each process, and the group that it leads: a workload's children may have cleared their environment."""
+def _signal(processes: list[psutil.Process], signal_number: signal.Signals) -> None:
+    """Signal each process, or its whole process group if it is the group leader.
+
+    Signalling the group also reaches child processes of a workload that have cleared their environment.
+    """
     for process in processes:
         with contextlib.suppress(ProcessLookupError, psutil.NoSuchProcess):
             if os.getpgid(process.pid) == process.pid:
-                os.killpg(process.pid, number)
+                os.killpg(process.pid, signal_number)
             else:
-                process.send_signal(number)
+                process.send_signal(signal_number)
 
 
-def prepare(folder: Path, wanted: DemoPlan, fresh: bool) -> DemoPlan:
-    """The plan to run in a directory: the one it was made with, or a new one on free ports.
+def prepare(folder: Path, requested: DemoPlan, fresh: bool) -> DemoPlan:
+    """Return the plan stored in the data directory, or create and store a new plan that uses free ports.
 
-    Raises DemoError when the directory is somebody else's or the ports are taken.
+    Raises DemoError if the directory contains unrelated files or the ports are in use.
     """
     marker = folder / MARKER
     if fresh and folder.exists():
         if any(folder.iterdir()) and not marker.exists():
             raise DemoError(
-                f"{folder} was not made by this command, so --fresh does not empty it; name another --data-dir"
+                f"{folder} was not created by the demo, so --fresh will not delete it; specify another --data-dir"
             )
         shutil.rmtree(folder)
     if marker.exists():
@@ -243,36 +246,36 @@ def prepare(folder: Path, wanted: DemoPlan, fresh: bool) -> DemoPlan:
         _require_free(plan)
         return plan
     if folder.exists() and any(folder.iterdir()):
-        raise DemoError(f"{folder} holds other files; name an empty --data-dir")
-    free = next((p for p in _candidates(wanted) if not _taken(p)), None)
-    if free is None:
-        raise DemoError(f"no block of free ports was found from {wanted.base_port} on; give --base-port")
+        raise DemoError(f"{folder} contains files that do not belong to the demo; specify an empty --data-dir")
+    free_plan = next((p for p in _candidates(requested) if not _taken(p)), None)
+    if free_plan is None:
+        raise DemoError(f"no range of free ports found starting at {requested.base_port}; specify another --base-port")
     folder.mkdir(parents=True, exist_ok=True)
-    marker.write_text(json.dumps(asdict(free)) + "\n")
-    return free
+    marker.write_text(json.dumps(asdict(free_plan)) + "\n")
+    return free_plan
 
 
-def _candidates(wanted: DemoPlan) -> Iterator[DemoPlan]:
+def _candidates(requested: DemoPlan) -> Iterator[DemoPlan]:
     for step in range(20):
-        base = wanted.base_port + 100 * step
+        base = requested.base_port + 100 * step
         if base < 65_000:
-            yield DemoPlan(base, wanted.voters, wanted.followers)
+            yield DemoPlan(base, requested.voters, requested.followers)
 
 
 def _require_free(plan: DemoPlan) -> None:
-    """A cluster that resumes keeps its ports; one that is still ending gets a moment."""
+    """Wait up to 10 seconds for a previous run to release the plan's ports, which a resumed cluster must reuse."""
     deadline = time.monotonic() + 10.0
-    while taken := _taken(plan):
+    while busy_port := _taken(plan):
         if time.monotonic() > deadline:
             raise DemoError(
-                f"port {taken} is in use, perhaps by this cluster itself in another terminal; end that, "
+                f"port {busy_port} is in use, possibly by this demo running in another terminal; stop that process, "
                 "or start a second cluster with --data-dir and --base-port"
             )
-        time.sleep(0.2)  # polling the kernel for ports: there is nothing to wait on
+        time.sleep(0.2)  # Poll, because there is no notification when a port is released.
 
 
 def _taken(plan: DemoPlan) -> int:
-    """The first port of the plan that somebody listens on, or 0."""
+    """Return the first port of the plan that is in use, or 0 if all ports are free."""
     for port in range(plan.base_port, plan.base_port + PORTS_PER_NODE * len(plan.names)):
         with socket.socket() as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -1,4 +1,4 @@
-"""One run of the development cluster, from preparing the directory to the last process."""
+"""Runs the demo cluster, from preparing the data directory to stopping the last process."""
 
 from __future__ import annotations
 
@@ -25,23 +25,23 @@ from ringrift_cluster.demo.view import ClusterObserver, Rate, Snapshot, screen
 from statemachine.errors import Code, Rejected
 from statemachine.replica import ReplicaError
 
-#: how long a cluster may take from its start to a leader
+#: Maximum time for the cluster to elect a leader after it is started.
 START_S = 60.0
 PROPOSE_S = 5.0
 LOOK_EVERY_S = 1.0
-#: how long a reached goal waits for the last ratings
+#: Maximum time to wait for the final ratings after the promotion goal is reached.
 SETTLE_S = 45.0
 NO_TORCH = (
-    "the workloads of the demo need torch, which is not installed here; pip install 'ringrift-cluster[demo]'"
-    " (with a checkout: make demo)"
+    "the demo workloads require torch, which is not installed; run pip install 'ringrift-cluster[demo]'"
+    " (or, in a source checkout, make demo)"
 )
-#: every so many looks the slow tables are read too
+#: Nodes, models and ratings change slowly, so they are fetched only once in this many polls.
 SLOW_EVERY = 4
 
 
 @dataclass(frozen=True)
 class DemoOptions:
-    """The flags of `ringrift-node demo`."""
+    """Command-line options of `ringrift-node demo`."""
 
     data_dir: Path = Path(".demo")
     fresh: bool = False
@@ -55,7 +55,7 @@ class DemoOptions:
 
 @dataclass
 class _RunSoFar:
-    """What a run has seen so far."""
+    """The start time of this run and the promotions observed since then."""
 
     began_s: float = 0.0
     promotions_before: int | None = None
@@ -64,28 +64,32 @@ class _RunSoFar:
     def take(self, snapshot: Snapshot) -> None:
         if self.promotions_before is None:
             self.promotions_before = snapshot.promotions
-        new = snapshot.promotions - self.promotions_before
-        while len(self.promotion_times_s) < new:
+        new_promotions = snapshot.promotions - self.promotions_before
+        while len(self.promotion_times_s) < new_promotions:
             self.promotion_times_s.append(snapshot.at_s - self.began_s)
 
 
 def main(options: DemoOptions) -> int:
-    """Run until the goal, the time limit or Ctrl-C; returns the exit code."""
+    """Run the demo until the promotion goal, the time limit or Ctrl-C, and return the exit code."""
     console = Console()
     if importlib.util.find_spec("torch") is None:
         sys.stderr.write(f"ringrift-node demo: {NO_TORCH}\n")
         return 2
-    wanted = DemoPlan(options.base_port, options.voters, options.followers)
+    requested = DemoPlan(options.base_port, options.voters, options.followers)
     resumed = not options.fresh and (options.data_dir / MARKER).exists()
     try:
-        plan = prepare(options.data_dir.absolute(), wanted, options.fresh)
+        plan = prepare(options.data_dir.absolute(), requested, options.fresh)
     except DemoError as error:
         sys.stderr.write(f"ringrift-node demo: {error}\n")
         return 2
-    if plan != wanted:
-        why = "that is how this directory's cluster was made; --fresh makes a new one" if resumed else "ports are taken"
-        console.print(f"running {plan}, not {wanted}: {why}", highlight=False, soft_wrap=True)
-    # Each follower gets its share of the cores, so that a small machine is not asked for more than it has.
+    if plan != requested:
+        reason = (
+            "resuming the existing cluster in the data directory; use --fresh to create a new one"
+            if resumed
+            else "the requested ports are in use"
+        )
+        console.print(f"running {plan} instead of {requested}: {reason}", highlight=False, soft_wrap=True)
+    # Divide the cores among the followers so that a small machine is not oversubscribed.
     slots = max(usable_cores() // max(plan.followers, 1), 1)
     nodes = NodeProcesses(plan, options.data_dir.absolute(), slots)
     return asyncio.run(_Session(options, nodes, console).run())
@@ -103,10 +107,10 @@ class _Session:
 
     async def run(self) -> int:
         loop = asyncio.get_running_loop()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._stop.set)
+        for signal_number in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(signal_number, self._stop.set)
         plan = self._nodes.plan
-        self._say(f"starting {plan.voters} voters and {plan.followers} followers; data in {self._nodes.folder}")
+        self._say(f"starting the cluster (voters: {plan.voters}, followers: {plan.followers}) in {self._nodes.folder}")
         self._nodes.start()
         self._progress.began_s = loop.time()
         reason = ""
@@ -116,11 +120,11 @@ class _Session:
                 await self._wait_for_leader()
                 await self._bootstrap(http)
                 api = plan.url(plan.names[0])
-                self._say(f"{api} in a browser shows the cluster; on the command line: ringrift-node status")
-                if elsewhere := why_elsewhere():
-                    self._say(elsewhere)
+                self._say(f"open the dashboard at {api} or run: ringrift-node status")
+                if other_cluster_note := why_elsewhere():
+                    self._say(other_cluster_note)
                 if api != DEFAULT_API or own_cluster():
-                    self._say(f"for the commands in another terminal: export RINGRIFT_API={api}")
+                    self._say(f"to use this cluster from another terminal, run: export RINGRIFT_API={api}")
                 reason = await self._watch()
         except DemoError as error:
             reason = str(error)
@@ -129,10 +133,10 @@ class _Session:
             self._say("stopping: jobs first, then followers, then voters")
             killed = await asyncio.to_thread(self._nodes.stop)
             if killed:
-                self._say(f"had to be killed: {', '.join(killed)}")
-            left = await asyncio.to_thread(self._nodes.end_job_processes)
-            if left:
-                self._say(f"ended {left} processes of jobs whose node was not there to end them")
+                self._say(f"killed nodes that did not stop in time: {', '.join(killed)}")
+            orphan_count = await asyncio.to_thread(self._nodes.end_job_processes)
+            if orphan_count:
+                self._say(f"terminated job processes left behind by crashed nodes: {orphan_count}")
         self._console.print(
             view.summary(self._snapshot, elapsed, self._progress.promotion_times_s, self._nodes.story),
             highlight=False,
@@ -146,8 +150,8 @@ class _Session:
             return 1
         return 0
 
-    def _say(self, sentence: str) -> None:
-        self._console.print(sentence, highlight=False, soft_wrap=True)
+    def _say(self, message: str) -> None:
+        self._console.print(message, highlight=False, soft_wrap=True)
 
     async def _wait_for_leader(self) -> None:
         loop = asyncio.get_running_loop()
@@ -159,74 +163,77 @@ class _Session:
                 return
             await self._pause(0.2)
             if self._stop.is_set():
-                raise DemoError("stopped before the cluster had a leader")
-        first = self._nodes.plan.names[0]
-        end = f"the end of {self._nodes.log_file(first)}:\n{self._nodes.log_tail(first)}"
-        raise DemoError(f"no leader within {START_S:g} s; {end}")
+                raise DemoError("interrupted before the cluster elected a leader")
+        first_node = self._nodes.plan.names[0]
+        log_excerpt = f"last lines of {self._nodes.log_file(first_node)}:\n{self._nodes.log_tail(first_node)}"
+        raise DemoError(f"no leader was elected within {START_S:g} s; {log_excerpt}")
 
     async def _bootstrap(self, http: httpx.AsyncClient) -> None:
-        """Propose the demo's settings; those that exist are left as they are."""
+        """Apply the demo's cluster settings, leaving existing settings unchanged."""
         loop, plan = asyncio.get_running_loop(), self._nodes.plan
         voters = VoterConnection({name: plan.url(name) for name in plan.names[: plan.voters]}, http)
         commands = settings_profiles.commands(settings_profiles.Profile.DEMO)
-        refused = "there was no time"
+        last_error = "startup timed out or was interrupted before the first attempt"
         while loop.time() - self._progress.began_s < START_S and not self._stop.is_set():
             try:
                 results = (await voters.propose(commands, PROPOSE_S)).results
             except ReplicaError as error:
-                refused = str(error)
+                last_error = str(error)
             else:
-                # A new cluster has a leader a moment before it has its feature level, which some of the settings need.
-                refusals = [r for r in results if isinstance(r, Rejected) and r.code != Code.CONFLICT]
-                if not refusals:
+                # Some settings require a feature level that a new cluster only sets shortly after electing its leader.
+                rejections = [r for r in results if isinstance(r, Rejected) and r.code != Code.CONFLICT]
+                if not rejections:
                     return
-                refused = refusals[0].detail
+                last_error = rejections[0].detail
             await self._pause(0.2)
-        raise DemoError(f"no voter took the demo's settings: {refused}")
+        raise DemoError(f"failed to apply the demo's cluster settings: {last_error}")
 
     async def _watch(self) -> str:
-        """Show the cluster and restart dead nodes until something ends the run; returns why it failed, if it did."""
+        """Display progress and restart crashed nodes until the run ends. Return an error message, or "" on success."""
         options = self._options
         loop = asyncio.get_running_loop()
-        looks = 0
+        poll_count = 0
         with self._live() as live:
             while not self._stop.is_set():
                 self._nodes.restart_dead()
-                snapshot = await self._observer.poll(self._snapshot, everything=looks % SLOW_EVERY == 0)
-                looks += 1
+                snapshot = await self._observer.poll(self._snapshot, everything=poll_count % SLOW_EVERY == 0)
+                poll_count += 1
                 elapsed = loop.time() - self._progress.began_s
                 if snapshot is not None:
                     self._snapshot = snapshot
                     self._progress.take(snapshot)
                     self._rate.add(snapshot)
-                self._show(live, elapsed, looks)
-                done = len(self._progress.promotion_times_s)
-                if options.until_promotions is not None and done >= options.until_promotions:
+                self._show(live, elapsed, poll_count)
+                promotions = len(self._progress.promotion_times_s)
+                if options.until_promotions is not None and promotions >= options.until_promotions:
                     await self._settle()
                     return ""
                 if options.minutes is not None and elapsed > options.minutes * 60:
                     if options.until_promotions is None:
                         return ""
-                    return f"{done} of {options.until_promotions} promotions within {options.minutes:g} minutes"
+                    return (
+                        f"time limit of {options.minutes:g} min reached after "
+                        f"{promotions} of {options.until_promotions} promotions"
+                    )
                 await self._pause(LOOK_EVERY_S)
         if options.until_promotions is not None:
             return f"stopped after {len(self._progress.promotion_times_s)} of {options.until_promotions} promotions"
         return ""
 
     async def _settle(self) -> None:
-        """Let the newest champion be rated, so that the summary can name its Elo."""
-        self._say("that is reached; the newest champion is still to be rated")
+        """Wait for the newest champion to be rated so that the summary can show its Elo rating."""
+        self._say("promotion goal reached; waiting for the newest champion to be rated")
         loop = asyncio.get_running_loop()
-        began = loop.time()
-        deadline = began + SETTLE_S
+        started_s = loop.time()
+        deadline = started_s + SETTLE_S
         while loop.time() < deadline and not self._stop.is_set():
             self._nodes.restart_dead()
             snapshot = await self._observer.poll(self._snapshot, everything=True)
             if snapshot is not None:
                 self._snapshot = snapshot
-                waiting = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
-                rating = any(j["work"].startswith("rating-") for j in snapshot.jobs)
-                if loop.time() - began > 4 * LOOK_EVERY_S and not rating and not waiting:
+                pending_evaluations = snapshot.status["work_queue"]["by_type"].get("evaluation", {}).get("pending", 0)
+                is_rating = any(j["work"].startswith("rating-") for j in snapshot.jobs)
+                if loop.time() - started_s > 4 * LOOK_EVERY_S and not is_rating and not pending_evaluations:
                     return
             await self._pause(LOOK_EVERY_S)
 
@@ -242,12 +249,12 @@ class _Session:
         with Live(console=self._console, auto_refresh=False, screen=False, transient=True) as live:
             yield live
 
-    def _show(self, live: Live | None, elapsed: float, looks: int) -> None:
+    def _show(self, live: Live | None, elapsed: float, poll_count: int) -> None:
         snapshot = self._snapshot
         if live is not None:
             pids = {name: self._nodes.pid(name) for name in self._nodes.plan.names}
             live.update(screen(snapshot, self._rate.per_second, elapsed, self._nodes.story, pids), refresh=True)
-        elif looks % 10 == 1:
+        elif poll_count % 10 == 1:
             status = snapshot.status
             self._say(
                 f"{elapsed:6.0f} s  leader {status.get('leader_id')}  term {status.get('term')}  "

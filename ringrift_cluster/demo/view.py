@@ -1,4 +1,4 @@
-"""What the demo shows: a live terminal view, and a summary with an Elo chart at the end."""
+"""Output of the demo: a live terminal view, and a final summary with an Elo chart."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True)
 class Snapshot:
-    """The state of the cluster at one moment; empty when no node answered."""
+    """The state of the cluster at one point in time. The fields are empty if no node has responded."""
 
     status: Json = field(default_factory=dict)
     peers: list[Json] = field(default_factory=list)
     jobs: list[Json] = field(default_factory=list)
     models: list[Json] = field(default_factory=list)
     rankings: dict[str, list[Json]] = field(default_factory=dict)
-    #: when it was taken, on the monotonic clock
+    #: Time at which the snapshot was taken, on the monotonic clock.
     at_s: float = 0.0
-    #: the node that answered
+    #: URL of the node that responded.
     source: str = ""
 
     @property
@@ -39,30 +39,33 @@ class Snapshot:
 
     @property
     def counted_games(self) -> int:
-        """Selfplay games in the totals: completed attempts, each once."""
+        """Number of self-play games from completed jobs, with each job counted once."""
         return sum(t["games"] for t in self.status.get("totals", {}).values())
 
     @property
     def games_in_play(self) -> int:
-        """Games finished by attempts that still run."""
+        """Number of games finished so far by self-play jobs that are still running."""
         return sum(j["counts"].get("games", 0) for j in self.jobs if j["work_type"] == "selfplay")
 
 
 class ClusterObserver:
-    """Reads snapshots over HTTP, from the same node as long as it answers."""
+    """Polls the cluster state over HTTP, using the same node for as long as it responds."""
 
     def __init__(self, urls: Sequence[str], http: httpx.AsyncClient) -> None:
         self._urls = list(urls)
         self._http = http
 
     async def poll(self, previous: Snapshot, *, everything: bool) -> Snapshot | None:
-        """A new snapshot; ratings and models only when `everything` (they change slowly)."""
+        """Return a new snapshot, or None if no node responds.
+
+        Nodes, models and ratings change slowly, so they are refreshed only if `everything` is true.
+        """
         for _ in range(len(self._urls)):
             url = self._urls[0]
             try:
                 return await self._look(url, previous, everything)
             except (httpx.HTTPError, KeyError, ValueError):
-                # A node that is down or still catching up: the next one may know more.
+                # The node is down or still catching up, so try the next node.
                 self._urls.append(self._urls.pop(0))
         return None
 
@@ -70,18 +73,18 @@ class ClusterObserver:
         status, jobs = await asyncio.gather(self._get(f"{url}/status"), self._get(f"{url}/jobs?limit=100"))
         peers, models, rankings = previous.peers, previous.models, previous.rankings
         if everything or not peers:
-            answers = await asyncio.gather(
+            responses = await asyncio.gather(
                 self._get(f"{url}/peers?limit=200"),
                 self._get(f"{url}/models?limit=500"),
                 self._get(f"{url}/elo/rankings"),
             )
-            peers, models, rankings = answers[0]["peers"], answers[1]["models"], answers[2]["configs"]
+            peers, models, rankings = responses[0]["peers"], responses[1]["models"], responses[2]["configs"]
         return Snapshot(status, peers, jobs["active_jobs"], models, rankings, asyncio.get_running_loop().time(), url)
 
     async def _get(self, url: str) -> Json:
-        answer = await self._http.get(url)
-        answer.raise_for_status()
-        body: Json = answer.json()
+        response = await self._http.get(url)
+        response.raise_for_status()
+        body: Json = response.json()
         return body
 
 
@@ -89,43 +92,49 @@ CHART = "elo.png"
 
 
 def gains(snapshot: Snapshot) -> dict[str, tuple[float, float]]:
-    """By config: rating of the untrained net and of the champion, where both are rated."""
-    found = {}
-    for config, rows in snapshot.rankings.items():
-        first = next((r["elo"] for r in rows if r["generation"] == 0), None)
-        best = next((r["elo"] for r in rows if r["status"] == "champion"), None)
-        if first is not None and best is not None:
-            found[config] = (float(first), float(best))
-    return found
+    """Return the ratings of the untrained model and the champion for each game config in which both are rated."""
+    ratings = {}
+    for config, rankings in snapshot.rankings.items():
+        untrained_elo = next((r["elo"] for r in rankings if r["generation"] == 0), None)
+        champion_elo = next((r["elo"] for r in rankings if r["status"] == "champion"), None)
+        if untrained_elo is not None and champion_elo is not None:
+            ratings[config] = (float(untrained_elo), float(champion_elo))
+    return ratings
 
 
-def summary(snapshot: Snapshot, elapsed_s: float, promotion_times_s: Sequence[float], story: Sequence[str]) -> str:
-    """A few sentences for people and logs."""
+def summary(
+    snapshot: Snapshot, elapsed_s: float, promotion_times_s: Sequence[float], restart_messages: Sequence[str]
+) -> str:
+    """Return a plain-text summary of the run."""
     status = snapshot.status
-    lines = [
-        f"ran {elapsed_s:.0f} s, {snapshot.promotions} promotions in all, {snapshot.counted_games:,} games counted"
-    ]
+    lines = [f"ran for {elapsed_s:.0f} s; total promotions: {snapshot.promotions}, games: {snapshot.counted_games:,}"]
     if promotion_times_s:
-        lines.append("promotions of this run at " + ", ".join(f"{t:.0f} s" for t in promotion_times_s))
+        lines.append("promotions in this run occurred at " + ", ".join(f"{t:.0f} s" for t in promotion_times_s))
     for config, totals in sorted(status.get("totals", {}).items()):
         lines.append(
-            f"  {config:<14} games {totals['games']:>7,}  trainings {totals['training_jobs']:>3}  "
+            f"  {config:<14} games {totals['games']:>7,}  training jobs {totals['training_jobs']:>3}  "
             f"evaluation games {totals['evaluation_games']:>6,}  promotions {totals['promotions']}"
         )
-    for config, (first, best) in sorted(gains(snapshot).items()):
-        lines.append(f"  {config:<14} untrained {first:.0f} Elo, champion {best:.0f} Elo ({best - first:+.0f})")
+    for config, (untrained_elo, champion_elo) in sorted(gains(snapshot).items()):
+        lines.append(
+            f"  {config:<14} untrained {untrained_elo:.0f} Elo, champion {champion_elo:.0f} Elo "
+            f"({champion_elo - untrained_elo:+.0f})"
+        )
     failed = status.get("work_queue", {}).get("by_status", {}).get("failed", 0)
     if failed:
-        lines.append(f"{failed} work items are dead letters; see ringrift-node work list --status failed")
-    if story:
-        lines.append(f"{len(story)} node deaths were healed; the last: {story[-1]}")
+        lines.append(f"permanently failed work items: {failed}; see ringrift-node work list --status failed")
+    if restart_messages:
+        lines.append(f"automatic node restarts: {len(restart_messages)}; most recent: {restart_messages[-1]}")
     if status:
         lines.append(f"log index {status['applied']}, term {status['term']}, digest {status['digest'][:16]}")
     return "\n".join(lines)
 
 
 def chart(snapshot: Snapshot, folder: Path) -> Path | None:
-    """Draw ratings by generation with one standard error; None when there is nothing to draw or no matplotlib."""
+    """Plot ratings by model generation, with bars of one standard error, and return the path of the image.
+
+    Returns None if there are no ratings or matplotlib is not installed.
+    """
     if not snapshot.rankings:
         return None
     try:
@@ -137,15 +146,15 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
     from matplotlib.ticker import MaxNLocator
 
     figure, axes = pyplot.subplots(figsize=(9, 5.5))
-    for config, rows in sorted(snapshot.rankings.items()):
-        played = sorted((r for r in rows if r["generation"] >= 0), key=lambda r: r["generation"])
-        if played:
-            _draw(axes, config, played)
+    for config, rankings in sorted(snapshot.rankings.items()):
+        rated_models = sorted((r for r in rankings if r["generation"] >= 0), key=lambda r: r["generation"])
+        if rated_models:
+            _draw(axes, config, rated_models)
     axes.axhline(400, color="grey", linewidth=1, linestyle="--")
-    axes.text(0, 400, " random (pinned)", color="grey", va="bottom")
+    axes.text(0, 400, " random player (fixed rating)", color="grey", va="bottom")
     axes.set_xlabel("generation")
     axes.set_ylabel("Elo")
-    axes.set_title("Ratings by generation (bars: one standard error; filled: was or is champion)")
+    axes.set_title("Ratings by generation (bars: one standard error; filled: current or former champion)")
     if axes.get_legend_handles_labels()[0]:
         axes.legend(loc="best")
     axes.xaxis.set_major_locator(MaxNLocator(integer=True))
@@ -157,13 +166,13 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
     return path
 
 
-def _draw(axes: object, config: str, played: list[Json]) -> None:
-    crowned = [r for r in played if r["status"] in ("champion", "former")]
-    others = [r for r in played if r not in crowned]
+def _draw(axes: object, config: str, rated_models: list[Json]) -> None:
+    champions = [r for r in rated_models if r["status"] in ("champion", "former")]
+    others = [r for r in rated_models if r not in champions]
     line = axes.errorbar(  # type: ignore[attr-defined]
-        [r["generation"] for r in crowned],
-        [r["elo"] for r in crowned],
-        yerr=[r["stderr"] for r in crowned],
+        [r["generation"] for r in champions],
+        [r["elo"] for r in champions],
+        yerr=[r["stderr"] for r in champions],
         marker="o",
         capsize=3,
         label=config,
@@ -178,22 +187,22 @@ def _draw(axes: object, config: str, played: list[Json]) -> None:
     )
 
 
-#: seconds over which the games per second are averaged
+#: Length of the window over which the rate of games per second is averaged.
 RATE_WINDOW_S = 30.0
-#: ratings shown for each config
+#: Number of ratings shown for each game config.
 TOP = 4
 
 
 class Rate:
-    """Games per second from cumulative counts; a restart of a job may lower what is in play, never the rate."""
+    """Computes games per second from cumulative counts. The rate is never negative, even if a job restarts."""
 
     def __init__(self) -> None:
         self._seen: deque[tuple[float, int]] = deque()
 
     def add(self, snapshot: Snapshot) -> None:
         games = snapshot.counted_games + snapshot.games_in_play
-        best = max((g for _, g in self._seen), default=0)
-        self._seen.append((snapshot.at_s, max(games, best)))
+        max_games = max((g for _, g in self._seen), default=0)
+        self._seen.append((snapshot.at_s, max(games, max_games)))
         while snapshot.at_s - self._seen[0][0] > RATE_WINDOW_S:
             self._seen.popleft()
 
@@ -206,21 +215,21 @@ class Rate:
 
 
 def screen(
-    snapshot: Snapshot, rate: float, elapsed_s: float, story: Sequence[str], pids: dict[str, int | None]
+    snapshot: Snapshot, rate: float, elapsed_s: float, restart_messages: Sequence[str], pids: dict[str, int | None]
 ) -> Group:
-    """The whole terminal view."""
+    """Render the complete terminal view."""
     parts: list[RenderableType] = [_headline(snapshot, rate, elapsed_s), _nodes(snapshot, pids), _running(snapshot)]
     if snapshot.rankings:
         parts.append(_ratings(snapshot))
-    parts.append(_footer(snapshot, story))
+    parts.append(_footer(snapshot, restart_messages))
     return Group(*parts)
 
 
 def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableType:
     status = snapshot.status
     if not status:
-        return Panel(Text("no node answers yet", style="yellow"), title="ringrift-cluster")
-    leader = status["leader_id"] or "nobody"
+        return Panel(Text("waiting for a node to respond", style="yellow"), title="ringrift-cluster")
+    leader = status["leader_id"] or "none"
     queue = {k: v for k, v in status["work_queue"]["by_status"].items() if v}
     lines = Text()
     lines.append("leader ", style="dim")
@@ -233,7 +242,7 @@ def _headline(snapshot: Snapshot, rate: float, elapsed_s: float) -> RenderableTy
     lines.append(str(snapshot.promotions), style="bold magenta")
     lines.append(f"   up {int(elapsed_s) // 60}:{int(elapsed_s) % 60:02d}")
     if status.get("stalled"):
-        lines.append(f"\nnothing runs: {status['stalled']['sentence']}", style="yellow")
+        lines.append(f"\nno jobs are running: {status['stalled']['sentence']}", style="yellow")
     return Panel(lines, title="ringrift-cluster", subtitle=f"from {snapshot.source}")
 
 
@@ -263,7 +272,7 @@ def _running(snapshot: Snapshot) -> RenderableType:
         bar = ProgressBar(total=max(total, 1), completed=min(done, total), width=24) if total else Text("")
         table.add_row(job["job"], job["peer"], job["actual"], bar, f"{done:,}/{total:,} {unit}" if total else "")
     if not snapshot.jobs:
-        table.add_row(Text("nothing runs", style="dim"), "", "", "", "")
+        table.add_row(Text("no jobs are running", style="dim"), "", "", "", "")
     return Panel(table, title="running jobs")
 
 
@@ -283,13 +292,13 @@ def _ratings(snapshot: Snapshot) -> RenderableType:
             style = {"champion": "bold green", "baseline": "dim"}.get(row["status"], "")
             cells = (f"{row['elo']:.0f}", f"{row['stderr']:.0f}", str(row["games"]), row["status"])
             table.add_row(config if n == 0 else "", generation, *cells, style=style)
-    return Panel(table, title="Elo (random is pinned at 400)")
+    return Panel(table, title="Elo (the random player is fixed at 400)")
 
 
-def _footer(snapshot: Snapshot, story: Sequence[str]) -> RenderableType:
+def _footer(snapshot: Snapshot, restart_messages: Sequence[str]) -> RenderableType:
     text = Text(
-        "try it: kill -9 the pid of the leader, of a follower or of a workload.   Ctrl-C ends everything", style="dim"
+        "To test recovery, kill -9 the leader, a follower or a job process.   Ctrl-C stops the demo.", style="dim"
     )
-    for line in list(story)[-3:]:
+    for line in list(restart_messages)[-3:]:
         text.append(f"\n{line}", style="yellow")
     return text
