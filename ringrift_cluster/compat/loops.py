@@ -1,28 +1,46 @@
-"""The background loops of the former orchestrator in `/status`: what does the work of each, and when it ran last."""
+"""Maps the former orchestrator's background loops, which `/status` still lists, to their replacements."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-#: former name to the loop that does its work (empty: none does), and what that one does
+#: Maps each legacy loop name to the loop that replaces it (empty if none) and a description of that loop.
 OLD_LOOPS: Mapping[str, tuple[str, str]] = {
-    "job_reaper": ("hung", "stops jobs that make no progress; jobs of a silent node return as their leases end"),
-    "idle_detection": ("population", "keeps selfplay in the queue, so that placement has some for each idle node"),
-    "worker_pull": ("placement", "gives waiting items to nodes with room; workers of your own POST /work/claim"),
-    "work_queue_maintenance": ("hung", "stops jobs that hang; old items are forgotten by the cluster clock"),
+    "job_reaper": (
+        "hung",
+        "stops jobs that make no progress; work on an unreachable node is requeued when its leases expire",
+    ),
+    "idle_detection": ("population", "keeps self-play items queued so that the scheduler has work for every idle node"),
+    "worker_pull": (
+        "placement",
+        "assigns pending items to nodes with free capacity; external workers use POST /work/claim",
+    ),
+    "work_queue_maintenance": ("hung", "stops hung jobs; old work items expire as the cluster clock advances"),
     "self_healing": (
         "agent",
-        "adopts or ends the processes that it finds, and gives back what the machine is to blame for",
+        "reattaches to or stops leftover job processes, and requeues work that failed because of a machine fault",
     ),
-    "predictive_monitoring": ("history", "notes figures each minute, on voters, and warns of where they lead"),
-    "auto_scaling": ("scaling", "rents machines for work that waits and gives them back, when it is turned on"),
-    "elo_sync": ("rating", "has champions play baselines; ratings come from the results in the log and need no sync"),
-    "queue_populator": ("population", "keeps a stock of selfplay for each config, and makes its first model"),
-    "validation": ("validation", "has each new model play a short match before its test"),
-    "nat_management": ("channel", "holds a connection from this follower to a voter, through which it can be asked"),
-    "manifest_collection": ("agent", "tells the cluster which files this node holds"),
-    "data_management": ("training", "starts a training when enough new games are counted"),
-    "heartbeat": ("agent", "sends this node's sign of life"),
+    "predictive_monitoring": (
+        "history",
+        "samples metrics on voters every minute and raises alerts based on their trends",
+    ),
+    "auto_scaling": (
+        "scaling",
+        "launches machines for pending work and terminates them again, if autoscaling is enabled",
+    ),
+    "elo_sync": (
+        "rating",
+        "plays champions against baselines; ratings are computed from replicated results and need no sync",
+    ),
+    "queue_populator": (
+        "population",
+        "keeps self-play items queued for each game config and creates its initial model",
+    ),
+    "validation": ("validation", "runs a short baseline check on each new model before its gating match"),
+    "nat_management": ("channel", "keeps a reverse tunnel open to a voter so that this follower can receive requests"),
+    "manifest_collection": ("agent", "reports the artifacts stored on this node to the cluster"),
+    "data_management": ("training", "starts a training job when enough new games have been recorded"),
+    "heartbeat": ("agent", "sends this node's heartbeats"),
 }
-#: loops that only the leader's controllers run
+#: Loops that are controllers and therefore run only on the leader.
 CONTROLLERS = frozenset({"scaling", "hung", "population", "placement", "rating", "training", "validation"})

@@ -1,8 +1,8 @@
-"""Words of the former orchestrator and of earlier releases, and those that stand for them today."""
+"""Maps names used by the former orchestrator and by earlier releases to their current equivalents."""
 
 from __future__ import annotations
 
-#: fields of requests, each with the fields that it may stand for; the first one that the object has is meant
+#: Maps each legacy request field to its possible current names. The first name that the request type defines applies.
 FIELDS: dict[str, tuple[str, ...]] = {
     "config_key": ("config",),
     "board_type": ("config",),
@@ -19,11 +19,11 @@ FIELDS: dict[str, tuple[str, ...]] = {
     "participants": ("players",),
     "games_per_pairing": ("games",),
 }
-#: parameters of work items
+#: Legacy names of work item parameters.
 PARAMETERS = {"engine_mode": "engine", "num_games": "games"}
-#: counts in the reports of workers
+#: Legacy names of the counts in worker reports.
 COUNTS = {"games_generated": "games", "positions_generated": "positions"}
-#: events: the kinds that tell the same, each with the type of work where that matters
+#: Maps each legacy event name to the equivalent event kinds, each with a work type filter (empty for any work type).
 EVENTS: dict[str, dict[str, str]] = {
     "LEADER_CHANGED": {"LeaderElected": ""},
     "LEADER_ELECTED": {"LeaderElected": ""},

@@ -1,4 +1,4 @@
-"""Job reports of older workers: they name a work item instead of a job and its fence."""
+"""Converts job reports from legacy workers, which specify a work item instead of a job and its fencing token."""
 
 from __future__ import annotations
 
@@ -17,68 +17,81 @@ from statemachine.types import MAX_COUNT
 
 @dataclass(frozen=True, slots=True)
 class OldReport:
-    """`Body[Annotated[Start, OldReport()]]`: older clients send `work_id`, and perhaps `node_id`."""
+    """Annotation for a request body that legacy clients send with `work_id` and an optional `node_id`.
 
-    #: finds the job that a work item and a node stand for
+    Usage: `Body[Annotated[Start, OldReport()]]`.
+    """
+
+    #: Looks up the job for a work item ID and a node ID.
     job: Callable[[State, str, str], Job]
-    #: makes the rest of the body what it is today
+    #: Converts the remaining fields of the body to the current format.
     rest: Callable[[dict[str, Any]], dict[str, Any]] = dict
 
-    def body(self, job: Job, given: dict[str, Any]) -> dict[str, Any]:
-        """The report as it is today, about this job."""
-        others = {name: value for name, value in given.items() if name not in ("work_id", "node_id")}
-        return {"job": job.job, "fence": job.fence, **self.rest(others)}
+    def body(self, job: Job, legacy_body: dict[str, Any]) -> dict[str, Any]:
+        """Return the report for `job` in the current format."""
+        other_fields = {name: value for name, value in legacy_body.items() if name not in ("work_id", "node_id")}
+        return {"job": job.job, "fence": job.fence, **self.rest(other_fields)}
 
 
 def names_item(data: Any) -> TypeGuard[dict[str, Any]]:
-    """Whether a body is such a report."""
+    """Return whether a request body is a legacy report, which has `work_id` but no `job`."""
     return isinstance(data, dict) and isinstance(data.get("work_id"), str) and "job" not in data
 
 
 def last_attempt(state: State, work_id: str) -> Job:
-    """The attempt of an item that is there now, or was the last one. Raises Refused."""
-    row = state.work.get(work_id)
-    if row is None:
+    """Return the current or most recent job of a work item. Raises Refused."""
+    item = state.work.get(work_id)
+    if item is None:
         raise Refused(Code.NOT_FOUND, f"no work item {work_id!r} is known; it may be past its retention")
-    job = state.jobs.get(f"{work_id}.{row.grants}")
+    job = state.jobs.get(f"{work_id}.{item.grants}")
     if job is None:
-        raise Refused(Code.NOT_FOUND, f"no attempt of item {work_id!r} is known; POST /work/claim takes an item")
+        raise Refused(Code.NOT_FOUND, f"no job found for work item {work_id!r}; claim an item with POST /work/claim")
     return job
 
 
 def attempt_of(state: State, work_id: str, node_id: str) -> Job:
-    """The one attempt of an item that a worker can mean; the node tells its own from others'. Raises Refused."""
-    last = last_attempt(state, work_id)
+    """Return the job that a legacy report refers to, using `node_id`, if given, to choose among the item's jobs.
+
+    Raises Refused if the job is unknown or ambiguous, or was not claimed by an external worker.
+    """
+    last_job = last_attempt(state, work_id)
     grants = state.work[work_id].grants
-    known = [job for n in range(1, grants + 1) if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
+    jobs = [job for n in range(1, grants + 1) if (job := state.jobs.get(f"{work_id}.{n}")) is not None]
     if node_id:
-        mine = [job for job in known if job.peer == node_id]
-        if not mine:
-            raise Refused(Code.CONFLICT, f"node {node_id!r} holds no attempt of item {work_id!r}; {last.peer!r} does")
+        candidates = [job for job in jobs if job.peer == node_id]
+        if not candidates:
+            raise Refused(
+                Code.CONFLICT,
+                f"node {node_id!r} has no job for work item {work_id!r}; the latest job belongs to {last_job.peer!r}",
+            )
     else:
-        mine = known
-    if len(mine) > 1 or len(known) < grants:
-        shown = msgspec.json.encode({"job": last.job, "fence": last.fence}).decode()
+        candidates = jobs
+    if len(candidates) > 1 or len(jobs) < grants:
+        example_fields = msgspec.json.encode({"job": last_job.job, "fence": last_job.fence}).decode()
         raise Refused(
             Code.CONFLICT,
-            f"item {work_id!r} was taken {grants} times, so its id does not tell which attempt this is about; send the"
-            f" job and fence that POST /work/claim answered with instead of work_id (the last ones are {shown})",
+            f"work item {work_id!r} was assigned {grants} times, so work_id does not identify a single job; send the"
+            " job and fence from the POST /work/claim response instead of work_id"
+            f" (the latest values are {example_fields})",
         )
-    (job,) = mine
+    (job,) = candidates
     if not job.claim:
-        raise Refused(Code.CONFLICT, f"job {job.job!r} was not claimed: the agent of {job.peer!r} runs and reports it")
+        raise Refused(
+            Code.CONFLICT,
+            f"job {job.job!r} was not claimed by an external worker; the agent on {job.peer!r} runs and reports it",
+        )
     return job
 
 
 def _completion(report: dict[str, Any]) -> dict[str, Any]:
-    """The numbers of `result` are counts, all else is kept as metrics."""
+    """Convert the legacy `result` field of a completion report into `counts` and `metrics`."""
     result = report.pop("result", None)
     if isinstance(result, dict):
         counts, metrics = counts_and_metrics(result)
-        for name, found in (("counts", counts), ("metrics", metrics)):
-            given = report.get(name, {})
-            # What is no object is left as it is, for the decoder to refuse.
-            report[name] = {**found, **given} if isinstance(given, dict) else given
+        for name, converted in (("counts", counts), ("metrics", metrics)):
+            explicit = report.get(name, {})
+            # A value that is not a JSON object is left unchanged so that the decoder rejects it.
+            report[name] = {**converted, **explicit} if isinstance(explicit, dict) else explicit
     return report
 
 
@@ -91,7 +104,7 @@ def _order(report: dict[str, Any]) -> dict[str, Any]:
 
 
 def counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], dict[str, str]]:
-    """What an older worker tells of its work, as counts and metrics."""
+    """Split a legacy worker's result into counts (integers from 0 to `MAX_COUNT`) and metrics (other values)."""
     counts: dict[str, int] = {}
     metrics: dict[str, str] = {}
     for name, value in result.items():
@@ -105,5 +118,5 @@ def counts_and_metrics(result: dict[str, Any]) -> tuple[dict[str, int], dict[str
 START = OldReport(attempt_of)
 COMPLETION = OldReport(attempt_of, _completion)
 FAILURE = OldReport(attempt_of, _failure)
-#: a release or a stop is about the attempt that is there now
+#: A request to release or stop a work item applies to the item's most recent job.
 ORDER = OldReport(lambda state, work_id, _: last_attempt(state, work_id), _order)
