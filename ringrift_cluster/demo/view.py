@@ -168,7 +168,7 @@ def chart(snapshot: Snapshot, folder: Path) -> Path | None:
 
 def _draw(axes: object, config: str, rated_models: list[Json]) -> None:
     champions = [r for r in rated_models if r["status"] in ("champion", "former")]
-    others = [r for r in rated_models if r not in champions]
+    non_champions = [r for r in rated_models if r not in champions]
     line = axes.errorbar(  # type: ignore[attr-defined]
         [r["generation"] for r in champions],
         [r["elo"] for r in champions],
@@ -178,8 +178,8 @@ def _draw(axes: object, config: str, rated_models: list[Json]) -> None:
         label=config,
     )
     axes.plot(  # type: ignore[attr-defined]
-        [r["generation"] for r in others],
-        [r["elo"] for r in others],
+        [r["generation"] for r in non_champions],
+        [r["elo"] for r in non_champions],
         linestyle="",
         marker="o",
         markerfacecolor="none",
