@@ -5,7 +5,8 @@
 | renamed URL paths | `paths.ALIASES` | the current route serves both paths |
 | removed URL paths | `paths.GONE` | HTTP 410 with a message that identifies the replacement |
 | job reports that specify a work item instead of a job | `reports` | converted to a report for the item's job |
-| names of fields, parameters, counts, commands and events | `names` | mapped to the current names |
+| names of fields, parameters, counts and events | `names` | mapped to the current names |
+| names of CLI commands | `cli_names` | mapped to the current names |
 | environment variables | `variables` | mapped to node settings |
 | background loops in `/status` | `loops` | mapped to the loops that replace them |
 
