@@ -1,9 +1,9 @@
 # promtool test rules rules_test.yml
 rule_files: [rules.yml]
 evaluation_interval: 1m
-# Each test gives the firing alerts by name; `stale` and `_` stand for a series that ended.
+# Each test lists the alerts that are expected to fire. In `values`, `stale` ends a series and `_` is a missing sample.
 tests:
-  - name: three voters with a leader, nothing wrong
+  - name: no alert fires for a healthy cluster with three voters and a leader
     interval: 1m
     input_series:
       - {series: 'up{job="ringrift", instance="a"}', values: 1x30}
@@ -21,7 +21,7 @@ tests:
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 25m, exp_samples: []}
 
-  - name: all voters are down and their series end
+  - name: all voters are down and their time series disappear
     interval: 1m
     input_series:
       - {series: 'up{job="ringrift", instance="a"}', values: '1x4 0x20'}
@@ -34,7 +34,7 @@ tests:
           - {labels: '{alertname="RingriftNoLeader"}', value: 1}
           - {labels: '{alertname="RingriftNotScraped"}', value: 1}
 
-  - name: voters are up and none leads
+  - name: voters are running but there is no leader
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: '1x4 0x20'}
@@ -44,7 +44,7 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="RingriftNoLeader"}', value: 1}]
 
-  - name: a voter that was away for a day shows fewer dead letters until it has caught up; they are old
+  - name: old failed items do not trigger an alert when a voter catches up after a day offline
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x200}
@@ -56,12 +56,12 @@ tests:
       - {series: 'ringrift_work_queue_items{job="ringrift", instance="b", status="failed"}', values: '_x100 2x2 7x97'}
     promql_expr_test:
       - {expr: 'ALERTS{alertname="RingriftDeadLetters"}', eval_time: 110m, exp_samples: []}
-      # An item fails for good, and the alert ends an hour later.
+      # Another work item fails permanently, which triggers the alert for one hour.
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 160m
         exp_samples: [{labels: '{alertname="RingriftDeadLetters"}', value: 1}]
 
-  - name: the last dead letter is over an hour old
+  - name: no alert fires when the last permanent failure is more than an hour old
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x200}
@@ -71,7 +71,7 @@ tests:
     promql_expr_test:
       - {expr: 'ALERTS{alertstate="firing"}', eval_time: 130m, exp_samples: []}
 
-  - name: what a node says that hears no leader hides nothing and alarms nobody
+  - name: metrics from a node without leader contact neither suppress nor trigger alerts
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x40}
@@ -90,7 +90,7 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="RingriftWorkStalled"}', value: 1}]
 
-  - name: a voter is silent, a node is lost, and one refuses work
+  - name: a voter and a node are unreachable, and another node is not accepting jobs
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x40}
@@ -113,7 +113,7 @@ tests:
           - {labels: '{alertname="RingriftNodeRefusesWork"}', value: 1}
           - {labels: '{alertname="RingriftKindOfWorkStalled"}', value: 1}
 
-  - name: the machine of a node comes near its limits
+  - name: a machine is close to its resource limits
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x40}
@@ -139,7 +139,7 @@ tests:
           - {labels: '{alertname="RingriftSlowDisk"}', value: 1}
           - {labels: '{alertname="RingriftRestarts"}', value: 1}
 
-  - name: a certificate ends, and with it the series that says so
+  - name: the certificate alert keeps firing after the certificate expires and its time series disappears
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="b"}', values: 1x90}
@@ -151,7 +151,7 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="RingriftCertificateEnds", alertstate="firing", instance="a", severity="warn"}', value: 1}
 
-  - name: a config whose models know less than a constant guess, beside one that learns
+  - name: only the game config whose models are worse than a constant prediction triggers the overfitting alert
     interval: 1m
     input_series:
       - {series: 'ringrift_is_leader{job="ringrift", instance="a"}', values: 1x90}

@@ -1,10 +1,11 @@
-"""A provider of machines for autoscaling that starts followers on this machine, for trying it out.
+"""An autoscaling provider for testing that starts follower nodes on the local machine.
 
     ringrift-node settings set autoscaling '{"enabled": true, "provider": [
       "{python}", "-m", "ringrift_cluster.deploy.providers.local"]}'
 
-Each "machine" is a process in a directory of its own below RINGRIFT_LOCAL_MACHINES (~/.local/state/ringrift-machines).
-All voters have to be on this machine too, since each leader asks the provider on its own.
+Each "machine" is a process with its own directory under RINGRIFT_LOCAL_MACHINES (default:
+~/.local/state/ringrift-machines). All voters must also run on the local machine, because the current leader runs
+the provider locally.
 """
 
 from __future__ import annotations
@@ -25,37 +26,37 @@ TYPES = [
     {"type": "local-1", "price_per_hour": 0, "cpu_slots": 1, "ram_gb": 2},
     {"type": "local-2", "price_per_hour": 0, "cpu_slots": 2, "ram_gb": 4},
 ]
-STOP_S = 30.0
+STOP_TIMEOUT_S = 30.0
 
 
-def pid_of(folder: Path) -> int:
-    """The process of a machine; 0 when it has ended."""
+def running_pid(folder: Path) -> int:
+    """Return the PID of the node that runs in `folder`, or 0 if the node is not running."""
     try:
         pid = int((folder / "pid").read_text())
-        # A number is given again to another process.
+        # Check the command line, because the PID may have been reused by another process.
         return pid if os.fsencode(folder) in Path(f"/proc/{pid}/cmdline").read_bytes() else 0
     except (OSError, ValueError):
         return 0
 
 
-def found(folder: Path) -> dict[str, str]:
-    """Without an address, since no SSH server leads to such a machine: `fleet update` leaves it out."""
+def machine_record(folder: Path) -> dict[str, str]:
+    """Return the machine record. Its address is empty because there is no SSH server, so `fleet update` skips it."""
     return {"name": folder.name, "id": folder.name, "address": ""}
 
 
-def create(wanted: dict[str, Any]) -> dict[str, str]:
-    """Start a follower, unless there is one of that name."""
-    folder = ROOT / wanted["name"]
-    if pid_of(folder):
-        return found(folder)
-    slots = next(one["cpu_slots"] for one in TYPES if one["type"] == wanted["type"])
+def create(request: dict[str, Any]) -> dict[str, str]:
+    """Start a follower node, unless a node with the requested name is already running."""
+    folder = ROOT / request["name"]
+    if running_pid(folder):
+        return machine_record(folder)
+    slots = next(spec["cpu_slots"] for spec in TYPES if spec["type"] == request["type"])
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
-    settings = ["--node-id", wanted["name"], "--role", "follower", "--cpu-slots", str(slots), "--port", str(port)]
-    settings += ["--data-dir", str(folder / "data"), "--cluster", ",".join(wanted["cluster"])]
-    for option, text in (("--join-token-file", wanted["join_token"]), ("--tls-ca", wanted["tls_ca"])):
+    settings = ["--node-id", request["name"], "--role", "follower", "--cpu-slots", str(slots), "--port", str(port)]
+    settings += ["--data-dir", str(folder / "data"), "--cluster", ",".join(request["cluster"])]
+    for option, text in (("--join-token-file", request["join_token"]), ("--tls-ca", request["tls_ca"])):
         if text:
             path = folder / option.strip("-")
             path.touch(mode=0o600)
@@ -70,16 +71,16 @@ def create(wanted: dict[str, Any]) -> dict[str, str]:
             start_new_session=True,
         )
     (folder / "pid").write_text(str(node.pid))
-    return found(folder)
+    return machine_record(folder)
 
 
 def destroy(machine: dict[str, str]) -> None:
-    """End a follower and delete what it had."""
+    """Stop a follower node and delete its directory."""
     folder = ROOT / machine["name"]
-    if pid := pid_of(folder):
+    if pid := running_pid(folder):
         os.kill(pid, signal.SIGTERM)
-        deadline = time.monotonic() + STOP_S
-        while pid_of(folder):
+        deadline = time.monotonic() + STOP_TIMEOUT_S
+        while running_pid(folder):
             if time.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
             time.sleep(0.1)
@@ -87,18 +88,18 @@ def destroy(machine: dict[str, str]) -> None:
 
 
 def main(verb: str) -> None:
-    answer: object = None
+    response: object = None
     if verb == "types":
-        answer = TYPES
+        response = TYPES
     elif verb == "list":
-        answer = [found(folder) for folder in sorted(ROOT.glob("*/")) if pid_of(folder)]
+        response = [machine_record(folder) for folder in sorted(ROOT.glob("*/")) if running_pid(folder)]
     elif verb == "create":
-        answer = create(json.load(sys.stdin))
+        response = create(json.load(sys.stdin))
     elif verb == "destroy":
         destroy(json.load(sys.stdin))
     else:
-        sys.exit(f"{verb!r} is no verb; they are types, list, create and destroy")
-    json.dump(answer, sys.stdout)
+        sys.exit(f"unknown command {verb!r}; expected types, list, create or destroy")
+    json.dump(response, sys.stdout)
 
 
 if __name__ == "__main__":
