@@ -1,4 +1,4 @@
-"""The server: Raft, HTTP API, command line, client, the leader's controllers, and the node made of them."""
+"""The server package: Raft, the HTTP API, the CLI, the client, the controllers, and the node that runs them."""
 
 import statemachine as statemachine  # it finds modules by the names that they had before
 

@@ -1,10 +1,10 @@
-"""What one node is: its settings after every decision.
+"""Resolves a node's settings into its effective configuration.
 
     flags  >  environment (RINGRIFT_...)  >  TOML file (--config, RINGRIFT_CONFIG)  >  `from_shell`  >  defaults
               `Settings` (as given)  --resolve-->  `NodeConfig` (role, addresses, TLS, exposure)
 
-These values belong to one machine. What all nodes must agree on is in the replicated settings and is changed with
-`ringrift-node settings set`.
+The node configuration applies to a single machine. Settings that all nodes must agree on are replicated cluster
+settings, which are changed with `ringrift-node settings set`.
 """
 
 from __future__ import annotations
@@ -47,38 +47,38 @@ from ringrift_cluster.security.tls import TlsFiles
 
 
 class NodeConfig(Settings):
-    """The settings of one node after every decision: nothing in here contradicts anything else."""
+    """The effective configuration of a node, with defaults resolved and all settings checked for consistency."""
 
-    model_config = SettingsConfigDict(defer_build=True)  # it is made by `resolve` alone, from checked values
+    model_config = SettingsConfigDict(defer_build=True)  # Only `resolve` builds this, from validated values.
 
     node_id: str
     port: int
-    #: where its log listens; on a follower from the moment it becomes a voter
+    #: Port of the Raft listener. A follower opens this port only when it becomes a voter.
     raft_port: int
     advertise_host: str
     advertise_port: int
     voters: tuple[Member, ...]
-    #: the bucket of `object_store`
+    #: The bucket that the `object_store` setting refers to.
     bucket: Bucket | None
-    #: the variable for commands that names the root token, where nothing else does; else empty
+    #: Name of the CLI environment variable that supplied the root token as a fallback, or empty.
     shell_variable: str
-    #: None: plain HTTP, and no encryption between voters
+    #: None means plain HTTP and unencrypted connections between voters.
     tls: TlsFiles | None
-    #: what --insecure leaves open to the network, in a sentence; else empty
+    #: Warning that describes what --insecure exposes to the network, or empty.
     exposure: str
     warnings: tuple[str, ...]
-    #: what the operator should mend on this machine, in sentences that `/status` shows
+    #: Configuration problems that the operator should fix on this machine. Shown in `/status`.
     complaints: tuple[str, ...]
 
     @property
     def url(self) -> str:
-        """Where other nodes reach this one's HTTP."""
+        """The base URL at which other nodes reach this node's HTTP API."""
         scheme = "https" if self.requires_tls and self.tls is not None and self.tls.cert is not None else "http"
         return f"{scheme}://{join_address(self.advertise_host, self.advertise_port)}"
 
     @property
     def requires_tls(self) -> bool:
-        """Whether it speaks to other nodes under TLS alone."""
+        """Whether this node uses only TLS to communicate with other nodes."""
         return self.tls is not None and not self.tls_transition
 
     @property
@@ -87,18 +87,18 @@ class NodeConfig(Settings):
 
 
 def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeConfig:
-    """Read everything and decide. Writes nothing. Raises SettingsError."""
+    """Load the settings from all sources and resolve them, without writing any files. Raises SettingsError."""
     settings = load(flags, config)
     data_dir = settings.data_dir
     joined = has_own_token(data_dir)
-    # A directory with a log is a voter's, whatever the node was before.
+    # A data directory that contains a Raft log belongs to a voter, even if the node first joined as a follower.
     shell = from_shell(settings, os.environ, joined=joined and not (data_dir / "raft").exists())
     if shell.taken:
         settings = load({**flags, **shell.taken}, config)
     auth_token = read_secret(settings.auth_token_file, "auth_token_file")
     cluster_secret = read_secret(settings.cluster_secret_file, "cluster_secret_file", clean_secret)
     join_token = read_secret(settings.join_token_file, JOIN_TOKEN)
-    given = settings.model_copy(
+    with_secrets = settings.model_copy(
         update={
             "auth_token": settings.auth_token or auth_token,
             "cluster_secret": settings.cluster_secret or cluster_secret,
@@ -106,13 +106,13 @@ def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeCon
         }
     )
     hostname = socket.gethostname()
-    plain = re.sub(r"[^A-Za-z0-9.-]+", "-", hostname.partition(".")[0]).strip("-.") or "node"
+    id_prefix = re.sub(r"[^A-Za-z0-9.-]+", "-", hostname.partition(".")[0]).strip("-.") or "node"
     return resolve(
-        given,
+        with_secrets,
         stored_id=stored_id(data_dir),
         hostname=hostname,
-        interfaces=[one.address for found in psutil.net_if_addrs().values() for one in found],
-        fresh_id=f"{plain}-{secrets.token_hex(3)}",
+        interfaces=[interface.address for addresses in psutil.net_if_addrs().values() for interface in addresses],
+        fresh_id=f"{id_prefix}-{secrets.token_hex(3)}",
         environ=os.environ,
         joined=joined,
         shell=shell,
@@ -129,41 +129,47 @@ def node_config(flags: Mapping[str, Any], config: Path | None = None) -> NodeCon
 
 @dataclass(frozen=True)
 class FromShell:
-    """What a node does with the variables by which a person's commands find the cluster."""
+    """The outcome of using the CLI's environment variables as fallbacks for node settings."""
 
-    #: settings that nothing else names
+    #: Settings taken from CLI variables because no other source sets them.
     taken: Mapping[str, str] = field(default_factory=dict)
-    #: the variable that has the root token, if that is taken
+    #: Name of the variable that supplied the root token, or empty.
     token: str = ""
-    #: what became of them, in sentences
+    #: Warnings about CLI variables that were used or ignored.
     said: tuple[str, ...] = ()
 
 
 def from_shell(settings: Settings, environ: Mapping[str, str], *, joined: bool) -> FromShell:
-    """Decide about the variables for commands, from which units of earlier releases have the root token. Pure.
+    """Decide which of the CLI's environment variables the node uses as fallbacks. This is a pure function.
 
-    `joined`: the node got a token of its own for a join token.
+    Service units from earlier releases pass the root token in these variables. `joined` is true if the node has
+    exchanged a join token for its own token.
     """
-    given = {setting: name for setting, name in SHELL_VARIABLES.items() if environ.get(name)}
-    has = {
+    variables = {setting: name for setting, name in SHELL_VARIABLES.items() if environ.get(name)}
+    credentials = {
         "a root token": settings.auth_token or settings.auth_token_file,
         "a join token": settings.join_token or settings.join_token_file,
         "a token of its own": joined,
     }
-    why = {"tls_ca": "the settings of this node name its authority"} if settings.tls_ca else {}
-    if token := next((what for what, there in has.items() if there), ""):
-        why |= dict.fromkeys(("auth_token", "auth_token_file"), f"this node has {token}")
-    taken = {setting: environ[name] for setting, name in given.items() if setting not in why}
-    if "auth_token" in taken:
-        taken.pop("auth_token_file", None)
-    said = [f"{name} is for commands and ignored: {why[setting]}." for setting, name in given.items() if setting in why]
-    root = next((given[setting] for setting in taken if setting != "tls_ca"), "")
-    if root:
-        said.append(
-            f"{root} is taken as the cluster's root token, since nothing else names one; it is a variable for commands,"
-            f" so name the root token in {root.replace('RINGRIFT_', 'RINGRIFT_CLUSTER_')} or the settings file."
+    ignore_reasons = {"tls_ca": "the node's settings already specify a CA certificate"} if settings.tls_ca else {}
+    if token := next((description for description, is_present in credentials.items() if is_present), ""):
+        ignore_reasons |= dict.fromkeys(("auth_token", "auth_token_file"), f"this node has {token}")
+    fallbacks = {setting: environ[name] for setting, name in variables.items() if setting not in ignore_reasons}
+    if "auth_token" in fallbacks:
+        fallbacks.pop("auth_token_file", None)
+    warnings = [
+        f"{name} is ignored because it is meant for CLI commands and {ignore_reasons[setting]}."
+        for setting, name in variables.items()
+        if setting in ignore_reasons
+    ]
+    root_variable = next((variables[setting] for setting in fallbacks if setting != "tls_ca"), "")
+    if root_variable:
+        warnings.append(
+            f"Using {root_variable} as the cluster's root token because no other setting provides one. This"
+            " variable is meant for CLI commands; set the root token in"
+            f" {root_variable.replace('RINGRIFT_', 'RINGRIFT_CLUSTER_')} or the settings file instead."
         )
-    return FromShell(taken, root, tuple(said))
+    return FromShell(fallbacks, root_variable, tuple(warnings))
 
 
 def resolve(
@@ -178,62 +184,64 @@ def resolve(
     shell: FromShell = FromShell(),
     loose: Sequence[Path] = (),
 ) -> NodeConfig:
-    """Decide what the node is. Pure.
+    """Determine the node's ID, role, addresses and TLS configuration. This is a pure function. Raises SettingsError.
 
-    `stored_id` is the id that its data directory already has, `fresh_id` the one to use when nothing else names it,
-    `interfaces` are the addresses of the machine, `joined` says that the node has a token of its own, `shell` what was
-    done with the variables for commands, and `loose` are files with secrets that others on the machine can read. Raises
-    SettingsError.
+    `stored_id` is the node ID stored in the data directory, and `fresh_id` is used if no other source provides an ID.
+    `interfaces` lists the machine's network addresses. `joined` is true if the node has its own token. `shell` is the
+    result of `from_shell`. `loose` lists secret files that other users can read.
     """
     if not settings.cluster:
         raise SettingsError(
-            "No voters are named; give --cluster (or RINGRIFT_P2P_VOTERS) the same list on every node,"
-            f" for one machine alone --cluster 127.0.0.1:{settings.port or DEFAULT_PORT}."
+            "No voters are configured; set --cluster (or RINGRIFT_P2P_VOTERS) to the same list on every node."
+            f" For a single machine, use --cluster 127.0.0.1:{settings.port or DEFAULT_PORT}."
         )
     if settings.node_id and stored_id and settings.node_id != stored_id:
         raise _taken(settings, stored_id, settings.node_id)
     members = parse_cluster(settings.cluster)
-    wanted = settings.node_id or stored_id
-    said_host, said_port = _advertised(settings)
-    mine = _find_self(settings, members, wanted, said_host, said_port, hostname)
-    if mine is None and said_host is None and settings.role is not Role.FOLLOWER:
-        mine = _at_an_interface(settings, members, interfaces)
-    role = _decide_role(settings, mine, wanted, members)
-    port = settings.port or (mine.port if mine else DEFAULT_PORT)
-    if mine is not None:
-        _check_listing(settings, mine, wanted, said_host, said_port, port)
-        host, advertise_port = mine.host, mine.port
+    requested_id = settings.node_id or stored_id
+    configured_host, configured_port = _advertised(settings)
+    own_entry = _find_self(settings, members, requested_id, configured_host, configured_port, hostname)
+    if own_entry is None and configured_host is None and settings.role is not Role.FOLLOWER:
+        own_entry = _at_an_interface(settings, members, interfaces)
+    role = _decide_role(settings, own_entry, requested_id, members)
+    port = settings.port or (own_entry.port if own_entry else DEFAULT_PORT)
+    if own_entry is not None:
+        _check_listing(settings, own_entry, requested_id, configured_host, configured_port, port)
+        host, advertise_port = own_entry.host, own_entry.port
     else:
-        if said_host is None and is_wildcard(settings.bind):
+        if configured_host is None and is_wildcard(settings.bind):
             raise SettingsError(
-                f"With --bind {settings.bind} other nodes do not know how to reach this one;"
-                " give --advertise HOST[:PORT]."
+                f"Cannot derive an address for other nodes to connect to from --bind {settings.bind};"
+                " set --advertise HOST[:PORT]."
             )
-        host, advertise_port = said_host or settings.bind, said_port or port
+        host, advertise_port = configured_host or settings.bind, configured_port or port
     if role is Role.VOTER and settings.join_token is not None:
         raise SettingsError(
-            "A join token makes followers, and this node is a voter; give --auth-token-file the cluster's own token"
-            " in place of --join-token-file."
+            "This node is a voter, but only followers can use a join token; pass the cluster's root token with"
+            " --auth-token-file instead of using --join-token-file."
         )
     tls = _tls_files(settings, role)
     if tls is not None and not settings.tls_transition:
         members = tuple(replace(m, scheme="https") for m in members)
-    guarded = settings.auth_token is not None or (role is Role.FOLLOWER and (joined or settings.join_token is not None))
+    requires_token = settings.auth_token is not None or (
+        role is Role.FOLLOWER and (joined or settings.join_token is not None)
+    )
     encrypted = tls is not None and tls.cert is not None and not settings.tls_transition
-    _refuse_exposed(settings, role, encrypted, guarded)
-    exposure = _exposure(settings, encrypted, guarded)
-    complaints = [f"{path} holds a secret and others on this machine can read it; chmod 600 {path}" for path in loose]
+    _refuse_exposed(settings, role, encrypted, requires_token)
+    exposure = _exposure(settings, encrypted, requires_token)
+    complaints = [f"the secret file {path} is readable by other users; run chmod 600 {path}" for path in loose]
     if settings.tls_transition:
         complaints.append(
-            "tls_transition is on: plain text is taken too; take it out when every node has its certificate"
+            "tls_transition is enabled, so unencrypted connections are accepted; disable it once every node has a"
+            " certificate"
         )
-    # A single voter is a fair choice for one machine.
+    # A single voter is reasonable for a single-machine cluster, so it gets no warning.
     count_warning = voter_count_warning(len(members)) if len(members) > 1 else ""
-    decided: dict[str, Any] = {
-        "node_id": (mine.id if mine else wanted) or fresh_id,
+    resolved: dict[str, Any] = {
+        "node_id": (own_entry.id if own_entry else requested_id) or fresh_id,
         "role": role,
         "port": port,
-        "raft_port": _raft_port(settings, mine, role, port),
+        "raft_port": _raft_port(settings, own_entry, role, port),
         "advertise_host": host,
         "advertise_port": advertise_port,
         "voters": members,
@@ -249,224 +257,232 @@ def resolve(
         ),
         "complaints": tuple(complaints),
     }
-    return NodeConfig.model_construct(**{**dict(settings), **decided})
+    return NodeConfig.model_construct(**{**dict(settings), **resolved})
 
 
-# Which entry of the list of voters is this node's own, and how others reach it.
+# Finding this node's entry in the voter list, and its advertised address
 
 
 def _advertised(settings: Settings) -> tuple[str | None, int | None]:
-    """The host and port of --advertise, as far as they were said."""
+    """Return the configured advertised host and port. Each is None if it is not set."""
     if settings.advertise is None:
         return None, settings.advertise_port
-    said = parse_member(settings.advertise)
-    explicit = said.port if re.search(r"(?:\]|^[^:]+):\d+$", settings.advertise) else None
-    if explicit and settings.advertise_port and explicit != settings.advertise_port:
+    advertised = parse_member(settings.advertise)
+    explicit_port = advertised.port if re.search(r"(?:\]|^[^:]+):\d+$", settings.advertise) else None
+    if explicit_port and settings.advertise_port and explicit_port != settings.advertise_port:
         raise SettingsError(
-            f"--advertise says port {explicit} and advertise_port says {settings.advertise_port}; say it once."
+            f"--advertise specifies port {explicit_port}, but advertise_port is {settings.advertise_port}; set the"
+            " port in only one of them."
         )
-    if is_wildcard(said.host):
+    if is_wildcard(advertised.host):
         raise SettingsError(
-            f"{said.host} is not reachable from other nodes; give --advertise a host name or an address."
+            f"{advertised.host} is not reachable from other nodes; set --advertise to a host name or IP address."
         )
-    return said.host, explicit or settings.advertise_port
+    return advertised.host, explicit_port or settings.advertise_port
 
 
 def _find_self(
     settings: Settings,
     members: tuple[Member, ...],
-    wanted: str | None,
-    said_host: str | None,
-    said_port: int | None,
+    requested_id: str | None,
+    configured_host: str | None,
+    configured_port: int | None,
     hostname: str,
 ) -> Member | None:
-    """This node's own entry: by its id, by its advertised address, else by where it listens."""
-    by_id = next((m for m in members if m.id == wanted), None)
-    alike = next((m for m in members if wanted is not None and m.id.lower() == wanted.lower()), None)
-    if by_id is None and alike is not None:
+    """Find this node's entry in the voter list by ID, advertised address or bind address, in that order."""
+    by_id = next((m for m in members if m.id == requested_id), None)
+    case_insensitive_match = next(
+        (m for m in members if requested_id is not None and m.id.lower() == requested_id.lower()), None
+    )
+    if by_id is None and case_insensitive_match is not None:
         raise SettingsError(
-            f"This node is {wanted}, and --cluster has a voter {alike.id}: ids are compared letter by letter; write the"
-            " id in one way on every node."
+            f"The node ID {requested_id} differs only in case from voter {case_insensitive_match.id} in"
+            " --cluster. IDs are case-sensitive; use the same spelling on every node."
         )
-    if said_host is not None:
-        hosts: tuple[str, ...] = (said_host,)
+    if configured_host is not None:
+        hosts: tuple[str, ...] = (configured_host,)
     elif is_wildcard(settings.bind):
         hosts = (hostname, hostname.partition(".")[0])
     else:
         hosts = (settings.bind, hostname, hostname.partition(".")[0])
-    port = said_port or settings.port
-    own = {normalized_host(host) for host in hosts}
-    here = [m for m in members if normalized_host(m.host) in own]
-    by_address = next((m for m in here if m.port == (port or DEFAULT_PORT)), None)
-    if by_address is None and by_id is None and port is None and here and settings.role is not Role.FOLLOWER:
-        # Without a port the host alone decides, where it does.
-        if len(here) > 1:
+    port = configured_port or settings.port
+    local_hosts = {normalized_host(host) for host in hosts}
+    local_members = [m for m in members if normalized_host(m.host) in local_hosts]
+    by_address = next((m for m in local_members if m.port == (port or DEFAULT_PORT)), None)
+    if by_address is None and by_id is None and port is None and local_members and settings.role is not Role.FOLLOWER:
+        # If no port is set, match by host only, provided that the match is unique.
+        if len(local_members) > 1:
             raise SettingsError(
-                f"This node could be any of {', '.join(m.id for m in here)}; give --node-id to be one of them,"
-                " or --port to be a follower beside them."
+                f"Several voters are listed on this host: {', '.join(m.id for m in local_members)}; select one"
+                " with --node-id, or set --port to run a follower on the same host."
             )
-        by_address = here[0]
-    if by_id and said_host is not None and by_address and by_address is not by_id:
+        by_address = local_members[0]
+    if by_id and configured_host is not None and by_address and by_address is not by_id:
         raise SettingsError(
-            f"In --cluster the id {by_id.id} is at {by_id.address}, but --advertise {by_address.address} is"
-            f" {by_address.id}; correct the list or the flag."
+            f"--cluster lists voter {by_id.id} at {by_id.address}, but --advertise {by_address.address} is the"
+            f" address of voter {by_address.id}; correct --cluster or --advertise."
         )
     return by_id or by_address
 
 
 def _at_an_interface(settings: Settings, members: tuple[Member, ...], interfaces: Collection[str]) -> Member | None:
-    """The voter that is listed at the port of this node and at an address of its machine, which the others dial.
+    """Return the voter that is listed with this node's port and one of this machine's network addresses, if any.
 
-    A node that listens on one address of several is at that one alone.
+    A node that binds to a specific non-loopback address is not matched against the machine's other addresses.
     """
     if not (is_wildcard(settings.bind) or normalized_host(settings.bind) == LOOPBACK):
         return None
-    own = {normalized_host(address) for address in interfaces if not is_loopback(address)}
+    local_addresses = {normalized_host(address) for address in interfaces if not is_loopback(address)}
     port = settings.port or DEFAULT_PORT
-    return next((m for m in members if m.port == port and normalized_host(m.host) in own), None)
+    return next((m for m in members if m.port == port and normalized_host(m.host) in local_addresses), None)
 
 
-def _decide_role(settings: Settings, mine: Member | None, wanted: str | None, members: tuple[Member, ...]) -> Role:
-    if settings.role is Role.VOTER and mine is None:
-        called = f"node {wanted}" if wanted else "this node"
+def _decide_role(
+    settings: Settings, own_entry: Member | None, requested_id: str | None, members: tuple[Member, ...]
+) -> Role:
+    if settings.role is Role.VOTER and own_entry is None:
+        node_label = f"node {requested_id}" if requested_id else "this node"
         raise SettingsError(
-            f"--role voter, but {called} is not in --cluster {','.join(m.id for m in members)};"
-            " add it to the list on every node, or give --role follower."
+            f"--role is voter, but {node_label} is not listed in --cluster {','.join(m.id for m in members)};"
+            " add it to the list on every node, or use --role follower."
         )
-    if settings.role is Role.FOLLOWER and mine is not None:
+    if settings.role is Role.FOLLOWER and own_entry is not None:
         raise SettingsError(
-            f"--role follower, but this node is in --cluster as the voter {mine.id} at {mine.address};"
-            " take it out of the list on every node, or leave --role away."
+            f"--role is follower, but --cluster lists this node as voter {own_entry.id} at {own_entry.address};"
+            " remove it from the list on every node, or omit --role."
         )
-    return Role.VOTER if mine is not None else Role.FOLLOWER
+    return Role.VOTER if own_entry is not None else Role.FOLLOWER
 
 
-def _taken(settings: Settings, stored_id: str, wanted: str) -> SettingsError:
-    """The data directory has the files of another node, such as one that was tried on this machine before."""
+def _taken(settings: Settings, stored_id: str, requested_id: str) -> SettingsError:
+    """Build the error for a data directory that belongs to another node, such as one from an earlier trial run."""
     return SettingsError(
-        f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is to be {wanted}. Give it"
-        f" another --data-dir; or go on as {stored_id}, with the --cluster list that it had; or delete the directory if"
-        " nothing in it is needed."
+        f"The data directory {settings.data_dir} belongs to node {stored_id}, but this node is configured as"
+        f" {requested_id}. Use a different --data-dir, keep running as {stored_id} with its previous --cluster list,"
+        " or delete the directory if you no longer need its contents."
     )
 
 
 def _check_listing(
     settings: Settings,
-    mine: Member,
-    wanted: str | None,
-    said_host: str | None,
-    said_port: int | None,
+    own_entry: Member,
+    requested_id: str | None,
+    configured_host: str | None,
+    configured_port: int | None,
     port: int,
 ) -> None:
-    if wanted is not None and mine.id != wanted:
+    if requested_id is not None and own_entry.id != requested_id:
         if settings.node_id is None:
-            raise _taken(settings, wanted, mine.id)
+            raise _taken(settings, requested_id, own_entry.id)
         raise SettingsError(
-            f"This node is {wanted}, but its address stands in --cluster as {mine.id}; write"
-            f" {wanted}={mine.address} in the list on every node."
+            f"This node's ID is {requested_id}, but --cluster lists its address under the ID {own_entry.id}; use"
+            f" {requested_id}={own_entry.address} in the list on every node."
         )
-    if said_host is not None and (normalized_host(said_host), said_port or port) != (
-        normalized_host(mine.host),
-        mine.port,
+    if configured_host is not None and (normalized_host(configured_host), configured_port or port) != (
+        normalized_host(own_entry.host),
+        own_entry.port,
     ):
         raise SettingsError(
-            f"Voter {mine.id} is listed at {mine.address}, but --advertise says"
-            f" {join_address(said_host, said_port or port)}; they must be the same."
+            f"Voter {own_entry.id} is listed at {own_entry.address}, but --advertise is"
+            f" {join_address(configured_host, configured_port or port)}; the two addresses must match."
         )
-    if said_host is None and port != mine.port:
+    if configured_host is None and port != own_entry.port:
         raise SettingsError(
-            f"Voter {mine.id} is listed at {mine.address}, but --port is {port}; make them the same, or give"
-            " --advertise when something forwards the port."
+            f"Voter {own_entry.id} is listed at {own_entry.address}, but --port is {port}; use the same port in"
+            " both, or set --advertise if the port is forwarded."
         )
-    if said_host is None and settings.raft_port not in (None, mine.raft_port):
+    if configured_host is None and settings.raft_port not in (None, own_entry.raft_port):
         raise SettingsError(
-            f"Voter {mine.id} is listed with Raft port {mine.raft_port}, but --raft-port is"
-            f" {settings.raft_port}; write {mine.id}={mine.address}/{settings.raft_port} in the list on every node."
+            f"Voter {own_entry.id} is listed with Raft port {own_entry.raft_port}, but --raft-port is"
+            f" {settings.raft_port}; use {own_entry.id}={own_entry.address}/{settings.raft_port} in the list on"
+            " every node."
         )
-    if said_host is None and not (is_wildcard(settings.bind) or _covers(settings.bind, mine.host)):
+    if configured_host is None and not (is_wildcard(settings.bind) or _covers(settings.bind, own_entry.host)):
         raise SettingsError(
-            f"Voter {mine.id} is listed at {mine.address}, but --bind {settings.bind} takes connections"
-            " from this machine only; give --bind 0.0.0.0 or the address of the interface, or --role follower for a"
-            " node beside that voter."
+            f"Voter {own_entry.id} is listed at {own_entry.address}, but --bind {settings.bind} accepts only local"
+            " connections; use --bind 0.0.0.0 or the address of the network interface, or use --role follower to run a"
+            " follower on the same host as that voter."
         )
 
 
 def _covers(bind: str, host: str) -> bool:
-    """Whether a listener on `bind` can be what the others reach as `host`."""
+    """Return whether a listener bound to `bind` can accept connections addressed to `host`."""
     return not is_loopback(bind) or is_loopback(host) or normalized_host(bind) == normalized_host(host)
 
 
-def _raft_port(settings: Settings, mine: Member | None, role: Role, port: int) -> int:
-    raft_port = settings.raft_port or (mine.raft_port if mine else port + 1)
+def _raft_port(settings: Settings, own_entry: Member | None, role: Role, port: int) -> int:
+    raft_port = settings.raft_port or (own_entry.raft_port if own_entry else port + 1)
     if role is Role.FOLLOWER and raft_port > 65535:
         raft_port = port - 1
     if raft_port == port or raft_port > 65535:
         raise SettingsError(
-            f"The Raft port {raft_port} does not work with the HTTP port {port}; give another --raft-port."
+            f"Cannot use Raft port {raft_port} with HTTP port {port}; set --raft-port to a different port, at most"
+            " 65535."
         )
     return raft_port
 
 
-# What a node leaves open to the network, and what it refuses to.
+# Network exposure checks
 
 
 def _tls_files(settings: Settings, role: Role) -> TlsFiles | None:
-    """The files of TLS, when there are as many as it takes. Raises SettingsError."""
+    """Return the TLS file paths, or None if TLS is not configured. Raises SettingsError if the set is incomplete."""
     cert, key, ca = settings.tls_cert, settings.tls_key, settings.tls_ca
     if (cert is None) != (key is None) or (cert is not None and ca is None):
-        raise SettingsError("TLS takes --tls-cert, --tls-key and --tls-ca together; give all three.")
+        raise SettingsError("Incomplete TLS configuration; set all three of --tls-cert, --tls-key and --tls-ca.")
     if ca is None:
         if settings.tls_transition:
-            raise SettingsError(
-                "--tls-transition is for a node with certificates; give --tls-cert, --tls-key and --tls-ca."
-            )
+            raise SettingsError("--tls-transition requires certificates; set --tls-cert, --tls-key and --tls-ca.")
         return None
     if cert is None and role is Role.VOTER:
         raise SettingsError(
-            "A voter under --tls-ca (or RINGRIFT_TLS_CA) shows a certificate of its own; give --tls-cert and --tls-key"
-            " too, or for a cluster without TLS start it in a shell without RINGRIFT_TLS_CA: `unset RINGRIFT_TLS_CA`."
+            "A voter with --tls-ca (or RINGRIFT_TLS_CA) needs its own certificate; also set --tls-cert and --tls-key."
+            " If the cluster does not use TLS, run `unset RINGRIFT_TLS_CA` before starting the node."
         )
     return TlsFiles(ca, cert, key)
 
 
-def _refuse_exposed(settings: Settings, role: Role, encrypted: bool, guarded: bool) -> None:
-    """Raise SettingsError when a bind beyond loopback lacks TLS or tokens, unless --insecure allows it."""
+def _refuse_exposed(settings: Settings, role: Role, encrypted: bool, requires_token: bool) -> None:
+    """Raise SettingsError for a non-loopback bind address without TLS or tokens, unless --insecure is set."""
     if is_loopback(settings.bind):
         return
-    if not settings.insecure and not (encrypted and guarded):
-        wants_token = "--auth-token-file" if role is Role.VOTER else "--auth-token-file or --join-token-file"
+    if not settings.insecure and not (encrypted and requires_token):
+        token_flags = "--auth-token-file" if role is Role.VOTER else "--auth-token-file or --join-token-file"
         missing = [] if encrypted else ["its traffic is not encrypted (--tls-cert, --tls-key, --tls-ca)"]
-        missing += [] if guarded else [f"it takes requests without a token ({wants_token})"]
+        missing += [] if requires_token else [f"it accepts requests without a token ({token_flags})"]
         raise SettingsError(
-            f"--bind {settings.bind} opens this node to the network and {' and '.join(missing)}; give what is missing,"
-            " or bind to 127.0.0.1, or give --insecure if everybody on that network is trusted."
+            f"--bind {settings.bind} exposes this node to the network, but {' and '.join(missing)}; set the missing"
+            " options, bind to 127.0.0.1, or pass --insecure if you trust everyone on that network."
         )
     if role is Role.VOTER and settings.cluster_secret is None and not encrypted:
         raise SettingsError(
-            f"A voter on {settings.bind} needs a cluster secret to know its fellow voters by; give"
-            " --cluster-secret-file (or RINGRIFT_CLUSTER_SECRET) the same value on every voter, or TLS."
+            f"A voter that listens on {settings.bind} needs a cluster secret to authenticate the other voters; set"
+            " --cluster-secret-file (or RINGRIFT_CLUSTER_SECRET) to the same secret on every voter, or enable TLS."
         )
 
 
-def _exposure(settings: Settings, encrypted: bool, guarded: bool) -> str:
-    """What --insecure leaves open to the network, in a sentence."""
-    if is_loopback(settings.bind) or (encrypted and guarded):
+def _exposure(settings: Settings, encrypted: bool, requires_token: bool) -> str:
+    """Return a warning that describes what --insecure exposes to the network, or an empty string."""
+    if is_loopback(settings.bind) or (encrypted and requires_token):
         return ""
-    if not encrypted and not guarded:
+    if not encrypted and not requires_token:
         return (
-            f"insecure: everyone who reaches {settings.bind} reads and changes everything, and the traffic is in clear"
+            f"insecure: anyone who can reach {settings.bind} has full read and write access, and traffic is not"
+            " encrypted"
         )
-    if guarded:
-        return f"insecure: the traffic on {settings.bind} is in clear, the tokens in it included"
-    return f"insecure: everyone who reaches {settings.bind} reads and changes everything, no token is asked for"
+    if requires_token:
+        return f"insecure: traffic on {settings.bind}, including tokens, is not encrypted"
+    return f"insecure: no token is required, so anyone who can reach {settings.bind} has full read and write access"
 
 
 def _bucket(settings: Settings) -> Bucket | None:
-    """Raises SettingsError."""
+    """Return the configured object store bucket, or None. Raises SettingsError."""
     if settings.object_store is None:
         for name in ("endpoint", "region", "credentials_file"):
             if getattr(settings, f"object_store_{name}") is not None:
-                raise SettingsError(f"object_store_{name} is of use with --object-store s3://BUCKET only; give both.")
+                raise SettingsError(
+                    f"object_store_{name} requires an object store; also set --object-store s3://BUCKET."
+                )
         return None
     bucket, prefix = parse(settings.object_store)
     endpoint, region = settings.object_store_endpoint or "", settings.object_store_region or ""

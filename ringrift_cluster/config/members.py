@@ -1,4 +1,4 @@
-"""The voters in --cluster, and the files with a node's id and secrets."""
+"""Parses the voter list in --cluster, and reads the files that contain a node's ID and secrets."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._:@/+-]{0,127}$")
 
 
 class SettingsError(Exception):
-    """A combination of settings that cannot work, in one sentence that says what to change."""
+    """The node's settings are invalid or inconsistent. The message explains what to change."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One voter of the cluster list. `port` is its HTTP port."""
+    """An entry in the voter list. `port` is the voter's HTTP port."""
 
     id: str
     host: str
     port: int
     raft_port: int
-    #: of its HTTP port
+    #: URL scheme of the HTTP port.
     scheme: str = "http"
 
     @property
@@ -58,50 +58,50 @@ _MEMBER = re.compile(
 
 
 def parse_member(text: str) -> Member:
-    """Read `[id=]host[:port][/raft_port]`; an entry without an id is called by its address as written."""
-    found = _MEMBER.match(text)
-    if not found:
+    """Parse `[id=]host[:port][/raft_port]`. If the ID is omitted, the address as written is used as the ID."""
+    match = _MEMBER.match(text)
+    if not match:
         raise SettingsError(
-            f"The cluster entry {text!r} is no address; write host:port or id=host:port,"
-            " with /raft-port behind it when that is not the port + 1."
+            f"Invalid cluster entry {text!r}: expected host:port or id=host:port,"
+            " followed by /raft-port if the Raft port is not the HTTP port + 1."
         )
-    host = found["v6"] or found["host"]
-    port = int(found["port"] or DEFAULT_PORT)
-    raft_port = int(found["raft"] or port + 1)
+    host = match["v6"] or match["host"]
+    port = int(match["port"] or DEFAULT_PORT)
+    raft_port = int(match["raft"] or port + 1)
     if not (0 < port < 65536 and 0 < raft_port < 65536 and port != raft_port):
         raise SettingsError(
-            f"The cluster entry {text!r} needs two different ports between 1 and 65535 (HTTP and Raft)."
+            f"Invalid cluster entry {text!r}: the HTTP and Raft ports must differ and be between 1 and 65535."
         )
-    name = found["id"] if found["id"] is not None else (host if not found["port"] else join_address(host, port))
+    name = match["id"] if match["id"] is not None else (host if not match["port"] else join_address(host, port))
     if not NODE_ID.match(name):
         raise SettingsError(
-            f"The cluster entry {text!r} has the id {name!r}, which is not usable as one; write id=host:port"
-            " with an id of letters, digits and ._:@/+- that starts with a letter or digit."
+            f"Invalid node ID {name!r} in cluster entry {text!r}; use id=host:port with an ID that starts with a"
+            " letter or digit and contains only letters, digits and ._:@/+-."
         )
     return Member(name, host, port, raft_port)
 
 
 def parse_cluster(entries: tuple[str, ...]) -> tuple[Member, ...]:
-    """Read the list of voters, in the order of their ids. Raises SettingsError, also when a voter is named twice."""
+    """Parse the voter list and sort it by ID. Raises SettingsError for an invalid or duplicate entry."""
     members = tuple(parse_member(entry) for entry in entries)
-    for what, keys in (
+    for label, keys in (
         ("id", [m.id for m in members]),
         ("address", [join_address(normalized_host(m.host), m.port) for m in members]),
         ("Raft address", [join_address(normalized_host(m.host), m.raft_port) for m in members]),
     ):
-        double = next((k for i, k in enumerate(keys) if k in keys[:i]), None)
-        if double is not None:
-            raise SettingsError(f"The {what} {double} stands twice in --cluster; name each voter once.")
+        duplicate = next((k for i, k in enumerate(keys) if k in keys[:i]), None)
+        if duplicate is not None:
+            raise SettingsError(f"The {label} {duplicate} appears twice in --cluster; list each voter only once.")
     return tuple(sorted(members, key=lambda m: m.id))
 
 
 def voter_count_warning(count: int) -> str:
-    """What is wrong with so many voters; empty when nothing is."""
+    """Return a warning if `count` is a poor choice for the number of voters, or an empty string."""
     if count == 1:
-        return "one voter alone: when it is lost, so is the cluster; use 3 or 5."
+        return "the cluster has only one voter and is lost if that voter is lost; use 3 or 5 voters."
     if count % 2 == 0:
-        return f"{count} voters survive no more failures than {count - 1} do; use 3 or 5."
-    return f"{count} voters make every commit wait for {count // 2 + 1} of them; use 3 or 5." if count > 7 else ""
+        return f"{count} voters tolerate no more failures than {count - 1}; use 3 or 5 voters."
+    return f"with {count} voters, every commit waits for {count // 2 + 1} of them; use 3 or 5." if count > 7 else ""
 
 
 def is_loopback(host: str) -> bool:
@@ -112,7 +112,7 @@ def is_loopback(host: str) -> bool:
 
 
 def normalized_host(host: str) -> str:
-    """The form in which hosts are compared."""
+    """Return the canonical form of a host name or IP address, for comparisons."""
     name = host.rstrip(".").lower()
     if name == "localhost":
         return LOOPBACK
@@ -127,57 +127,57 @@ def is_wildcard(host: str) -> bool:
 
 
 def urls_in_log(state: State | None) -> dict[str, str]:
-    """URLs of the voters, from the log.
+    """Return the voters' URLs from the cluster state, keyed by node ID.
 
-    The list of voters has the address under which each was added. From what its agent states since, only a change
-    to https is accepted.
+    The voter list records the URL with which each voter was added. If a voter's agent later reports a different
+    address, that address is used only if it is the same URL with https.
     """
-    found: dict[str, str] = {}
+    urls: dict[str, str] = {}
     for voter in state.voters.voters if state is not None else ():
         peer = state.peers.get(voter.node) if state is not None else None
         https_url = voter.url.replace("http://", "https://", 1)
         if voter.url:
-            found[voter.node] = https_url if peer is not None and peer.address == https_url else voter.url
-    return found
+            urls[voter.node] = https_url if peer is not None and peer.address == https_url else voter.url
+    return urls
 
 
 NODE_ID_FILE = "node-id"
-#: characters that a token or secret must have; generated ones have many more
+#: Minimum length of a token or secret, in characters. Generated secrets are much longer.
 SHORTEST_SECRET = 16
-#: in the data directory: the token that a follower got for a join token (see `credentials`)
+#: File in the data directory that stores the token a follower received for its join token (see `credentials`).
 OWN_TOKEN_FILE = "node-token"  # noqa: S105 - a file name
-#: the setting that names a file with a join token
+#: Name of the setting that specifies the join token file.
 JOIN_TOKEN = "join_token_file"  # noqa: S105 - a setting's name
 
 
 def stored_id(data_dir: Path) -> str | None:
-    """The node id in a data directory, from its first start. Raises SettingsError."""
+    """Return the node ID that was stored in the data directory at the first start, or None. Raises SettingsError."""
     path = data_dir / NODE_ID_FILE
     try:
-        stored = text_files.read(path).strip()
+        node_id = text_files.read(path).strip()
     except FileNotFoundError:
         return None
     except OSError as error:
-        raise SettingsError(f"The identity file {path} cannot be read: {trouble_with(path, error)}.") from error
+        raise SettingsError(f"Cannot read the node ID file {path}: {trouble_with(path, error)}.") from error
     except text_files.BadText as error:
-        raise SettingsError(f"The identity file {path} cannot be read: {error}.") from error
-    if not NODE_ID.match(stored):
-        raise SettingsError(f"The identity file {path} holds no node id; write the node's id into it.")
-    return stored
+        raise SettingsError(f"Cannot read the node ID file {path}: {error}.") from error
+    if not NODE_ID.match(node_id):
+        raise SettingsError(f"The file {path} does not contain a valid node ID; write this node's ID to it.")
+    return node_id
 
 
 def store_id(data_dir: Path, node_id: str) -> None:
-    """Give a data directory its id, if it has none. Raises OSError."""
+    """Write the node ID to the data directory, unless an ID is already stored there. Raises OSError."""
     path = data_dir / NODE_ID_FILE
     if path.exists():
         return
-    draft = path.with_suffix(".draft")
-    draft.write_text(f"{node_id}\n", encoding="utf-8")
-    draft.rename(path)
+    temporary_path = path.with_suffix(".draft")
+    temporary_path.write_text(f"{node_id}\n", encoding="utf-8")
+    temporary_path.rename(path)
 
 
 def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean_token) -> SecretStr | None:
-    """The token in a file, as `read` cleans it. Raises SettingsError, which names the setting."""
+    """Read a secret from a file and clean it with `read`. Raises SettingsError that mentions the setting `name`."""
     if path is None:
         return None
     try:
@@ -189,24 +189,24 @@ def read_secret(path: Path | None, name: str, read: Callable[[str], str] = clean
     if len(text) < SHORTEST_SECRET:
         if name == JOIN_TOKEN:
             raise SettingsError(
-                f"{name} {path} holds {len(text)} characters, which is no join token: the cluster makes those, and"
-                " takes no other; `ringrift-node token create NAME --scope join` shows one."
+                f"{name} {path} is too short to be a join token (length: {len(text)}). Join tokens must be issued by"
+                " the cluster; create one with `ringrift-node token create NAME --scope join`."
             )
         raise SettingsError(
-            f"{name} {path} holds {len(text)} characters, which can be guessed; at least {SHORTEST_SECRET} are needed: "
-            f"`openssl rand -hex 24 > {path}`."
+            f"{name} {path} is too short to be secure (length: {len(text)}, minimum: {SHORTEST_SECRET} characters);"
+            f" generate a secret with `openssl rand -hex 24 > {path}`."
         )
     return SecretStr(text)
 
 
 def has_own_token(data_dir: Path) -> bool:
-    """Whether the node got a token of its own for a join token. Raises SettingsError when it cannot be read."""
+    """Return whether the node has its own token from a join. Raises SettingsError if the token file is unreadable."""
     path = data_dir / OWN_TOKEN_FILE
     return path.exists() and read_secret(path, OWN_TOKEN_FILE) is not None
 
 
 def readable_by_others(*paths: Path | None) -> list[Path]:
-    """The files that others than their owner may read or write."""
+    """Return the files that users other than the owner can access."""
     return [path for path in paths if path is not None and _is_readable_by_others(path)]
 
 
@@ -214,4 +214,4 @@ def _is_readable_by_others(path: Path) -> bool:
     try:
         return path.is_file() and bool(path.stat().st_mode & 0o077)
     except OSError:
-        return False  # whoever reads it reports the error
+        return False  # The error is reported when the file is read.

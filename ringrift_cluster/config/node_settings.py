@@ -1,4 +1,4 @@
-"""The settings of one node, and where they come from: flags, then the environment, then a TOML file."""
+"""Defines a node's settings and loads them from flags, the environment and a TOML file, in that order of precedence."""
 
 from __future__ import annotations
 
@@ -43,21 +43,20 @@ from ringrift_cluster.config.members import NODE_ID, SettingsError
 from ringrift_cluster.security.secret_text import clean_secret, clean_token
 from statemachine.schema.artifacts import STORE
 
-#: a node may have this many labels of this length; the log takes one more, which names its object store
+#: Maximum number and length of a node's labels. The cluster state allows one more label, for the object store.
 MAX_LABELS, MAX_LABEL_CHARS = 31, 256
-#: `host` or `host:port`, an IPv6 address in brackets
+#: Matches `host` or `host:port`. An IPv6 address must be in brackets.
 _SERVER_NAME = re.compile(r"(?:\[[0-9A-Fa-f:.]+\]|[^\s\[\]:/@*]+)(?::\d{1,5})?")
-#: under this name the values of the file travel among the flags
+#: Keyword under which the values from the settings file are passed to `Settings` together with the flags.
 _FILE = "_file"
 
-#: variables for the commands that a person types in a shell, by the setting that a node takes from them when nothing
-#: else names it
+#: Environment variables of the CLI, keyed by the node setting that falls back to them if no other source sets it.
 SHELL_VARIABLES = {
     "auth_token": "RINGRIFT_AUTH_TOKEN",
     "auth_token_file": "RINGRIFT_AUTH_TOKEN_FILE",
     "tls_ca": "RINGRIFT_TLS_CA",
 }
-#: settings whose value may also be in a file that `..._file` names
+#: Settings whose value can also be read from a file, specified by the matching `..._file` setting.
 SECRETS = ("auth_token", "join_token", "cluster_secret")
 
 
@@ -70,28 +69,26 @@ class Role(StrEnum):
 class Network(StrEnum):
     """Raft timing presets."""
 
-    #: one site: elections after 0.5 to 1 s of silence
+    #: For a single site: an election starts after 0.5 to 1 s without contact with the leader.
     FAST = "fast"
-    #: several sites or busy machines: 1.5 to 3 s
+    #: For multiple sites or heavily loaded machines: an election starts after 1.5 to 3 s.
     WIDE = "wide"
 
 
 def absolute_path(path: Path) -> Path:
-    """The path from the root on, since jobs run in other directories. Raises ValueError."""
+    """Make a path absolute, because jobs run in other working directories. Raises ValueError."""
     if "\0" in str(path):
-        raise ValueError("no path has a null character")
+        raise ValueError("a path must not contain a null character")
     try:
         return path.expanduser().absolute()
     except RuntimeError as error:
-        raise ValueError("this user has no home directory; give a path that begins with /") from error
+        raise ValueError("this user has no home directory; use an absolute path") from error
     except OSError as error:
-        raise ValueError(
-            f"the current directory cannot be read ({error.strerror}); give a path that begins with /"
-        ) from error
+        raise ValueError(f"the current directory cannot be read ({error.strerror}); use an absolute path") from error
 
 
 def size_text(size: Any) -> Any:
-    """A size whose number is read as people write it; ByteSize takes 1,5GB for one byte. Raises ValueError."""
+    """Normalize the number in a size string, because ByteSize would parse "1,5GB" as 1 byte. Raises ValueError."""
     if not isinstance(size, str):
         return size
     text = size.strip()
@@ -103,7 +100,7 @@ def size_text(size: Any) -> Any:
 
 
 AbsolutePath = Annotated[Path, AfterValidator(absolute_path)]
-#: a number of bytes as people write it, such as 500GB; msgspec encodes plain numbers only
+#: A human-readable size, such as 500GB. It is converted to int because msgspec encodes only plain numbers.
 Bytes = Annotated[ByteSize, BeforeValidator(size_text), AfterValidator(int)]
 
 
@@ -112,10 +109,10 @@ def _names(setting: str) -> AliasChoices:
 
 
 class Settings(BaseSettings):
-    """What flags, environment and file say about this node, each value checked on its own.
+    """A node's settings from flags, the environment and the settings file, with each value validated individually.
 
-    A field is a key of the file, a variable (RINGRIFT_DATA_DIR) and an option of `ringrift-node serve` (--data-dir),
-    whose help is the description.
+    Each field is a key in the file, an environment variable (RINGRIFT_DATA_DIR) and an option of `ringrift-node serve`
+    (--data-dir). The field's description is the help text of the option.
     """
 
     model_config = SettingsConfigDict(
@@ -127,42 +124,53 @@ class Settings(BaseSettings):
     )
 
     cluster: Annotated[tuple[str, ...], NoDecode] = Field(
-        (), description="The voters, the same on every node: [id=]host:port, separated by commas."
+        (), description="Comma-separated list of voters, as [id=]host:port. Use the same list on every node."
     )
     node_id: str | None = Field(
-        None, description="This node's name; else its id in the list, or one made once and kept."
+        None, description="ID of this node. Default: its ID in --cluster, or an ID generated at the first start."
     )
-    role: Role = Field(Role.AUTO, description="auto: a voter when the list names this node, else a follower.")
-    port: int | None = Field(None, ge=1, le=65535, description="HTTP port; else the one in the list, or 8770.")
-    raft_port: int | None = Field(None, ge=1, le=65535, description="Port between voters; else the HTTP port + 1.")
-    bind: str = Field("127.0.0.1", min_length=1, description="Address to listen on; else 127.0.0.1.")
-    advertise: str | None = Field(None, min_length=1, description="host[:port] under which others reach this node.")
-    advertise_port: int | None = Field(None, ge=1, le=65535, description="Port under which others reach this node.")
+    role: Role = Field(
+        Role.AUTO, description="Role of this node. auto: a voter if --cluster lists this node, otherwise a follower."
+    )
+    port: int | None = Field(None, ge=1, le=65535, description="HTTP port. Default: the port in --cluster, or 8770.")
+    raft_port: int | None = Field(
+        None, ge=1, le=65535, description="Port for Raft traffic between voters. Default: the HTTP port + 1."
+    )
+    bind: str = Field("127.0.0.1", min_length=1, description="Address to listen on. Default: 127.0.0.1.")
+    advertise: str | None = Field(
+        None, min_length=1, description="Address that other nodes use to reach this node, as host[:port]."
+    )
+    advertise_port: int | None = Field(
+        None, ge=1, le=65535, description="Port that other nodes use to reach this node."
+    )
     data_dir: AbsolutePath = Field(
         Path("~/.local/state/ringrift"),
         validate_default=True,
-        description="Log, snapshots, jobs and files; one process at a time.",
+        description="Directory for the Raft log, snapshots, jobs and artifacts. Each node needs its own.",
     )
-    log_level: str = Field("INFO", description="DEBUG, INFO, WARNING or ERROR.")
+    log_level: str = Field("INFO", description="Log level: DEBUG, INFO, WARNING or ERROR.")
     cpu_slots: int | None = Field(
-        None, ge=0, le=1024, description="Workload processes without a GPU; else one for each core."
+        None, ge=0, le=1024, description="Maximum number of concurrent CPU-only jobs. Default: one per core."
     )
-    gpus: str = Field("all", description="GPUs to offer: indexes or UUIDs as in nvidia-smi -L, or none; else all.")
+    gpus: str = Field(
+        "all", description="GPUs that jobs may use: indexes or UUIDs from nvidia-smi -L, or none. Default: all."
+    )
     max_processes: int = Field(
         0,
         ge=0,
         le=65_536,
-        description="Jobs at the same time, whatever they need; 0: twice the slots and GPUs, at least 32.",
+        description="Maximum number of concurrent jobs of any kind. 0: twice the number of CPU slots and GPUs, "
+        "but at least 32.",
     )
-    starts_per_s: float = Field(50.0, gt=0.0, le=10_000.0, description="Jobs started in a second, at most.")
+    starts_per_s: float = Field(50.0, gt=0.0, le=10_000.0, description="Maximum number of jobs started per second.")
     reserve_cpus: int | None = Field(
         None,
         ge=0,
         le=1024,
-        description="Cores that jobs may not use; else one on a voter with four or more, none elsewhere.",
+        description="Number of cores that jobs may not use. Default: 1 on a voter with 4 or more cores, otherwise 0.",
     )
     available: str = Field(
-        "", description="Hours in which this machine takes work, such as 20:00-08:00 or Sat Sun; else all."
+        "", description="Hours during which this node runs jobs, such as 20:00-08:00 or Sat Sun. Default: always."
     )
     notice_file: AbsolutePath | None = Field(
         None, description="File that appears when the provider is about to reclaim this machine."
@@ -170,120 +178,144 @@ class Settings(BaseSettings):
     notice_command: str = Field(
         "", description="Command that exits with 0 when the provider is about to reclaim this machine."
     )
-    notice_url: str = Field("", description="URL that answers 200 when the provider is about to reclaim this machine.")
+    notice_url: str = Field("", description="URL that returns 200 when the provider is about to reclaim this machine.")
     notice_every_s: float = Field(
-        5.0, ge=0.5, le=3600.0, description="Seconds between two checks of the file, command or URL."
+        5.0, ge=0.5, le=3600.0, description="Seconds between checks for a preemption notice (file, command or URL)."
     )
     notice_left_s: float | None = Field(
         None,
         gt=0.0,
         le=86_400.0,
-        description="Seconds from a notice to the machine's end, where the provider does not say; 30 on Google Cloud.",
+        description="Seconds from a preemption notice to termination, if the provider does not report it. "
+        "Default: 30 on Google Cloud.",
     )
     disk_floor_percent: float = Field(
         10.0,
         ge=0.0,
         le=90.0,
-        description="The disk is low when less than this share and less than --disk-floor-gib are free.",
+        description="The disk counts as low when free space is below both this percentage and --disk-floor-gib.",
     )
     disk_floor_gib: float = Field(
-        20.0, ge=0.0, le=1_000_000.0, description="Free GiB for the same check; see --disk-floor-percent."
+        20.0, ge=0.0, le=1_000_000.0, description="Low-disk threshold in GiB of free space; see --disk-floor-percent."
     )
     labels: Annotated[tuple[str, ...], NoDecode] = Field(
-        (), description="Words that work items can ask for, separated by commas."
+        (), description="Comma-separated node labels that work items can require."
     )
     store_bytes: Bytes = Field(
         ByteSize(0),
         validate_default=True,
         ge=0,
         le=2**60,
-        description="Quota of the store of files, such as 500GB; else 0, which is none.",
+        description="Size limit of the local artifact store, such as 500GB. Default: 0 (unlimited).",
     )
     transfer_bytes_per_s: Bytes = Field(
         ByteSize(0),
         validate_default=True,
         ge=0,
         le=2**40,
-        description="Bandwidth of file transfers in each direction, such as 12MB; else no limit.",
+        description="Bandwidth limit per second for artifact transfers in each direction, such as 12MB. "
+        "Default: unlimited.",
     )
     object_store: str | None = Field(
         None,
         max_length=100,
-        description="A bucket that holds files too: s3://BUCKET/PREFIX (needs ringrift-cluster[s3]).",
+        description="Bucket that also stores artifacts, as s3://BUCKET/PREFIX. Requires ringrift-cluster[s3].",
     )
     object_store_endpoint: str | None = Field(
-        None, pattern=r"^https?://[^\s?#@]+$", description="Address of the object store, when it is not Amazon's."
+        None, pattern=r"^https?://[^\s?#@]+$", description="Endpoint URL of the object store, if it is not Amazon S3."
     )
     object_store_region: str | None = Field(
-        None, pattern=r"^[a-z0-9-]{1,64}$", description="Region of the bucket; else AWS_REGION, or us-east-1."
+        None, pattern=r"^[a-z0-9-]{1,64}$", description="Region of the bucket. Default: AWS_REGION, or us-east-1."
     )
     object_store_credentials_file: AbsolutePath | None = Field(
-        None, description="File with credentials for the bucket, like ~/.aws/credentials; else AWS_... variables."
+        None,
+        description="Credentials file for the bucket, in the format of ~/.aws/credentials. Default: the AWS_... "
+        "environment variables.",
     )
-    #: gets alarms as JSON when they begin and end; a secret, since those of chats have a key in them
+    #: Webhook that receives JSON when alerts fire and resolve. It is a secret because chat webhook URLs contain a key.
     alert_url: SecretStr | None = None
     auth_token: SecretStr | None = None
-    auth_token_file: AbsolutePath | None = Field(None, description="File with the token that is good for everything.")
+    auth_token_file: AbsolutePath | None = Field(None, description="File that contains the cluster's root token.")
     join_token: SecretStr | None = None
     join_token_file: AbsolutePath | None = Field(
-        None, description="File with the join token that a follower exchanges for its own token, once."
+        None, description="File that contains a join token, which a follower exchanges once for its own token."
     )
     cluster_secret: SecretStr | None = None
-    cluster_secret_file: AbsolutePath | None = Field(None, description="File with the secret that voters share.")
+    cluster_secret_file: AbsolutePath | None = Field(None, description="File that contains the voters' shared secret.")
     tls_cert: AbsolutePath | None = Field(None, description="This node's certificate (PEM); see `ringrift-node certs`.")
     tls_key: AbsolutePath | None = Field(None, description="Private key of the certificate (PEM).")
-    tls_ca: AbsolutePath | None = Field(None, description="The cluster's authority (PEM); alone: a client only.")
-    tls_transition: bool = Field(False, description="Accept plain text too, while the cluster moves to TLS.")
-    insecure: bool = Field(False, description="Allow a bind beyond loopback without TLS or without tokens.")
+    tls_ca: AbsolutePath | None = Field(
+        None, description="The cluster's CA certificate (PEM). Without --tls-cert, only outgoing connections use TLS."
+    )
+    tls_transition: bool = Field(
+        False, description="Also accept unencrypted connections while the cluster migrates to TLS."
+    )
+    insecure: bool = Field(
+        False, description="Allow listening on a non-loopback address without TLS or without tokens."
+    )
     server_names: Annotated[tuple[str, ...], NoDecode] = Field(
         (),
-        description="Names, such as a proxy's, under which a node without tokens is reached too.",
+        description="Additional host names, such as a proxy's, that are accepted when the node requires no tokens.",
     )
-    network: Network = Field(Network.FAST, description="fast: one site; wide: several.")
-    stop_jobs: bool = Field(False, description="On SIGTERM stop jobs, or leave them for adoption.")
+    network: Network = Field(
+        Network.FAST, description="Raft timing preset: fast for one site, wide for multiple sites."
+    )
+    stop_jobs: bool = Field(
+        False,
+        description="Stop jobs on SIGTERM. By default they keep running, and the node reattaches after a restart.",
+    )
     stop_grace_s: float = Field(
-        10.0, ge=0.0, le=3600.0, description="Seconds to hand over leadership and close connections."
+        10.0, ge=0.0, le=3600.0, description="Seconds allowed at shutdown to transfer leadership and close connections."
     )
     fresh_within_s: float = Field(
-        5.0, gt=0.0, le=3600.0, description="Oldest view that a follower's fresh reads show, in seconds."
+        5.0, gt=0.0, le=3600.0, description="Maximum staleness, in seconds, of a `fresh` read served by a follower."
     )
     snapshot_every_entries: int = Field(
-        10_000, ge=100, le=10_000_000, description="Log entries between two snapshots of this node."
+        10_000, ge=100, le=10_000_000, description="Number of Raft log entries between snapshots on this node."
     )
     progress_every_s: float = Field(
-        30.0, ge=0.2, le=3600.0, description="Seconds between two reports of a job's progress."
+        30.0, ge=0.2, le=3600.0, description="Seconds between progress reports of a running job."
     )
     program_env_file: AbsolutePath | None = Field(
-        None, description="File with the secrets that programs need, as lines NAME=value; only this node can read it."
+        None,
+        description="File of NAME=value lines with secrets to pass to jobs. Must be readable only by the node's user.",
     )
-    ssh_key_file: AbsolutePath | None = Field(None, description="Private key for hosts without an agent.")
+    ssh_key_file: AbsolutePath | None = Field(None, description="Private key for connecting to SSH hosts.")
     ssh_known_hosts_file: AbsolutePath | None = Field(
-        None, description="Public keys of hosts without an agent whose setting pins none."
+        None, description="known_hosts file for SSH hosts whose setting does not pin a host key."
     )
-    ssh_jobs: int = Field(0, ge=0, le=100_000, description="Jobs on all hosts without an agent together; 0: no limit.")
+    ssh_jobs: int = Field(
+        0, ge=0, le=100_000, description="Maximum number of concurrent jobs across all SSH hosts. 0: no limit."
+    )
     ssh_transfers: int = Field(
-        4, ge=1, le=256, description="Files sent to and fetched from hosts without an agent at a time."
+        4, ge=1, le=256, description="Maximum number of concurrent file transfers to and from SSH hosts."
     )
     exit_with_parent: int = Field(
         0,
         ge=0,
-        description="Stop jobs and exit when this process, which started the node, is gone; 0: never.",
+        description="Stop jobs and exit when the parent process with this PID exits. 0: disabled.",
     )
-    min_nodes: int | None = Field(None, ge=0, le=10_000, description="While this node leads: autoscaling's min_nodes.")
-    max_nodes: int | None = Field(None, ge=0, le=10_000, description="While this node leads: autoscaling's max_nodes.")
+    min_nodes: int | None = Field(
+        None, ge=0, le=10_000, description="Override the autoscaler's min_nodes while this node is the leader."
+    )
+    max_nodes: int | None = Field(
+        None, ge=0, le=10_000, description="Override the autoscaler's max_nodes while this node is the leader."
+    )
     autoscale_dry_run: bool | None = Field(
-        None, description="While this node leads: autoscaling says what it would do, and does nothing."
+        None, description="While this node is the leader, report autoscaling decisions without executing them."
     )
-    fail_on_subscription_failure: bool = Field(False, description="Accepted for old unit files.")
+    fail_on_subscription_failure: bool = Field(
+        False, description="Has no effect. Accepted for compatibility with old unit files."
+    )
 
     @field_validator("cluster", mode="before")
     @classmethod
     def _voters(cls, value: object) -> object:
-        """Split one text or several at blanks, commas and semicolons."""
+        """Split a string, or a list of strings, at whitespace, commas and semicolons."""
         texts = [value] if isinstance(value, str) else value
         if not isinstance(texts, list | tuple) or not all(isinstance(text, str) for text in texts):
             return value
-        # Full-width colons and commas are made plain ones.
+        # NFKC converts full-width colons and commas to ASCII.
         joined = re.sub(r"\s*=\s*", "=", unicodedata.normalize("NFKC", " ".join(texts)))
         return tuple(voter for voter in re.split(r"[,;\s]+", joined) if voter)
 
@@ -296,8 +328,8 @@ class Settings(BaseSettings):
     @classmethod
     def _gpus(cls, value: object) -> str:
         text = ",".join(map(str, value)) if isinstance(value, list) else value
-        if not isinstance(text, str):  # a bare number could be a count or an index
-            raise ValueError('it must be a list of indexes or UUIDs such as [0, 1], "all" or "none"')
+        if not isinstance(text, str):  # A bare number is ambiguous: it could be a count or an index.
+            raise ValueError('expected a list of indexes or UUIDs such as [0, 1], "all" or "none"')
         gpu_grant.parse_setting(text)
         return text
 
@@ -306,13 +338,13 @@ class Settings(BaseSettings):
     def _labels(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         for label in value:
             if label.startswith(STORE):
-                raise ValueError(f"{label!r} is for nodes with an object store; give --object-store")
+                raise ValueError(f"the label {label!r} is reserved for nodes with an object store; use --object-store")
             if len(label) > MAX_LABEL_CHARS:
                 raise ValueError(
-                    f"{label[:20]!r}... has {len(label)} characters, a label has {MAX_LABEL_CHARS} at most"
+                    f"the label {label[:20]!r}... has {len(label)} characters; the maximum is {MAX_LABEL_CHARS}"
                 )
         if len(value) > MAX_LABELS:
-            raise ValueError(f"a node has {MAX_LABELS} labels at most, these are {len(value)}")
+            raise ValueError(f"a node can have at most {MAX_LABELS} labels, got {len(value)}")
         return value
 
     @field_validator("server_names")
@@ -320,7 +352,7 @@ class Settings(BaseSettings):
     def _server_names(cls, value: tuple[str, ...]) -> tuple[str, ...]:
         for name in value:
             if not _SERVER_NAME.fullmatch(name):
-                raise ValueError(f"{name!r} is no name; write it without http:// and path, such as ringrift.example")
+                raise ValueError(f"{name!r} is not a host name; omit http:// and the path, as in ringrift.example")
         return value
 
     @field_validator("auth_token", "join_token", mode="before")
@@ -337,7 +369,7 @@ class Settings(BaseSettings):
     @classmethod
     def _alert_url(cls, value: SecretStr | None) -> SecretStr | None:
         if value is not None and not re.match(r"https?://[^/\s]", value.get_secret_value()):
-            raise ValueError("it must begin with http:// or https:// and a host")
+            raise ValueError("expected a URL that starts with http:// or https://, followed by a host")
         return value
 
     @field_validator("object_store")
@@ -359,7 +391,7 @@ class Settings(BaseSettings):
     @classmethod
     def _node_id(cls, value: str | None) -> str | None:
         if value is not None and not NODE_ID.match(value):
-            raise ValueError("must start with a letter or digit and hold only letters, digits and ._:@/+-")
+            raise ValueError("must start with a letter or digit and contain only letters, digits and ._:@/+-")
         return value
 
     @field_validator("available")
@@ -375,14 +407,14 @@ class Settings(BaseSettings):
         try:
             shlex.split(value)
         except ValueError as error:
-            raise ValueError(f"it is no command ({error})") from error
+            raise ValueError(f"cannot parse the command ({error})") from error
         return value
 
     @field_validator("notice_url")
     @classmethod
     def _notice_url(cls, value: str) -> str:
         if value and not re.match(r"https?://[^/\s]", value):
-            raise ValueError("it must begin with http:// or https:// and a host")
+            raise ValueError("expected a URL that starts with http:// or https://, followed by a host")
         return value
 
     @classmethod
@@ -394,7 +426,7 @@ class Settings(BaseSettings):
         dotenv_settings: PydanticBaseSettingsSource,
         file_secret_settings: PydanticBaseSettingsSource,
     ) -> tuple[PydanticBaseSettingsSource, ...]:
-        """Flags win over the environment, and that over the file."""
+        """Order the sources by precedence: flags, then the environment, then the settings file."""
         flags = dict(init_settings())
         file = dict(flags.pop(_FILE, {}))
         if isinstance(env_settings, EnvSettingsSource):
@@ -410,40 +442,43 @@ class Settings(BaseSettings):
 
 
 def _of_nodes(variables: Mapping[str, str | None]) -> dict[str, str | None]:
-    """The variables, named in lower case, that are a node's own.
+    """Return the environment variables that configure a node. Variable names are in lower case.
 
-    PORT, ROLE and the like, without RINGRIFT_, belong to other programs, and some with it to the person in the shell.
+    Variables without the RINGRIFT_ prefix, such as PORT and ROLE, belong to other programs. Those in `SHELL_VARIABLES`
+    belong to the CLI.
     """
-    persons = {name.lower() for name in SHELL_VARIABLES.values()}
-    return {name: value for name, value in variables.items() if name.startswith("ringrift_") and name not in persons}
+    cli_variables = {name.lower() for name in SHELL_VARIABLES.values()}
+    return {
+        name: value for name, value in variables.items() if name.startswith("ringrift_") and name not in cli_variables
+    }
 
 
 def _leave_strongest(
     secret: str, flags: Mapping[str, Any], variables: dict[str, str | None], file: dict[str, Any]
 ) -> None:
-    """Drop a secret, and the file that has it, from sources that are weaker than one which names either."""
+    """Keep a secret and its `..._file` setting only in the highest-precedence source that sets either of them."""
     settings = (secret, f"{secret}_file")
     names = [str(name).lower() for setting in settings for name in _names(setting).choices]
-    named = any(setting in flags for setting in settings)
-    if named:
+    set_by_flag = any(setting in flags for setting in settings)
+    if set_by_flag:
         for name in names:
             variables.pop(name, None)
-    if named or any(name in variables for name in names):
+    if set_by_flag or any(name in variables for name in names):
         for setting in settings:
             file.pop(setting, None)
 
 
 def names_of_variables() -> frozenset[str]:
-    """Every variable that says a setting of a node."""
+    """Return the names of all environment variables that correspond to a node setting."""
     return frozenset(
         name for field in Settings.model_fields for name in map(str, _names(field).choices) if name.isupper()
     )
 
 
 def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
-    """Read the sources in order. A flag that is None was not given.
+    """Load the settings from flags, the environment and the settings file. Flags that are None count as not set.
 
-    Raises SettingsError naming the source, the key and what is wrong with it.
+    Raises SettingsError with the source, the key and the problem.
     """
     path = config or (Path(p) if (p := os.environ.get("RINGRIFT_CONFIG")) else None)
     file: dict[str, Any] = {}
@@ -462,24 +497,24 @@ def load(flags: Mapping[str, Any], config: Path | None = None) -> Settings:
         for key in file:
             if key not in Settings.model_fields:
                 raise SettingsError(
-                    f"The settings file {path} has the key {key!r}, which no setting is called;"
-                    f" settings are {', '.join(sorted(Settings.model_fields))}."
+                    f"Unknown setting {key!r} in the settings file {path};"
+                    f" valid settings are {', '.join(sorted(Settings.model_fields))}."
                 )
     try:
-        given = {key: value for key, value in flags.items() if value is not None}
-        return Settings(**{**given, _FILE: file})
+        explicit_flags = {key: value for key, value in flags.items() if value is not None}
+        return Settings(**{**explicit_flags, _FILE: file})
     except ValidationError as error:
-        first = error.errors()[0]
-        name = str(first["loc"][0]) if first["loc"] else "a setting"
-        reason = first["msg"].removeprefix("Value error, ")
-        given_value = str(first["input"]) if isinstance(first["input"], Path) else first["input"]
-        shown = "" if _is_secret(name) else f" {given_value!r}"
-        raise SettingsError(f"{name}{shown} is not usable: {_lower(reason)}.") from error
+        first_error = error.errors()[0]
+        name = str(first_error["loc"][0]) if first_error["loc"] else "setting"
+        reason = first_error["msg"].removeprefix("Value error, ")
+        invalid_value = str(first_error["input"]) if isinstance(first_error["input"], Path) else first_error["input"]
+        value_text = "" if _is_secret(name) else f" {invalid_value!r}"
+        raise SettingsError(f"Invalid {name}{value_text}: {_lower(reason)}.") from error
 
 
 def _is_secret(name: str) -> bool:
     return any(word in name.lower() for word in ("token", "secret", "alert_url"))
 
 
-def _lower(sentence: str) -> str:
-    return sentence[:1].lower() + sentence[1:]
+def _lower(message: str) -> str:
+    return message[:1].lower() + message[1:]

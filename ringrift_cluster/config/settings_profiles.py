@@ -1,10 +1,9 @@
-"""The first settings of a cluster: how the built-in workloads are started, and profiles of the loop.
+"""Initial cluster settings: job templates for the built-in workloads, and training pipeline profiles.
 
-    fleet    all built-in game configs, sizes for GPU machines; a starting point to edit
-    demo     three small configs that learn within minutes on two cores
+    fleet    all built-in game configs, sized for GPU machines; a starting point for your own settings
+    demo     three small game configs that learn within minutes on two cores
 
-A profile is proposed once; settings that exist already are left as they are, so an operator's changes survive a
-second bootstrap.
+Applying a profile does not overwrite existing settings, so an operator's changes survive a second bootstrap.
 """
 
 from __future__ import annotations
@@ -28,9 +27,9 @@ from statemachine.types import Needs
 WORKLOADS = "executors.workloads"
 BOARDS = ("square8", "square19", "hex8", "hexagonal")
 PLAYERS = (2, 3, 4)
-#: GPU memory of a fleet training: the activations of one batch, a fifth more for gradients, and 1 GiB for CUDA
+#: GPU memory per training job in the fleet profile: one batch of activations, 20 % for gradients, and 1 GiB for CUDA.
 TRAINING_VRAM_GIB = {"square8": 2, "hex8": 2, "square19": 6, "hexagonal": 9}
-#: the feature level from which the programs of all nodes know nets with lines, and soft policies
+#: First feature level at which the workloads on all nodes support line features and softened policy targets.
 LINES_LEVEL = 3
 
 
@@ -39,8 +38,8 @@ def _program(module: str, *arguments: str) -> tuple[str, ...]:
 
 
 def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Template]:
-    """The built-in workloads as any foreign program would be described, for nodes of that feature level."""
-    found = {
+    """Return job templates for the built-in workloads at a feature level. External programs use the same format."""
+    by_name = {
         "initial": Template(
             argv=_program("init", "--channels", "{channels}", "--blocks", "{blocks}"),
             defaults={"channels": "32", "blocks": "1"},
@@ -94,19 +93,19 @@ def templates(nice: int, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Temp
         ),
     }
     if level >= LINES_LEVEL:
-        found["initial"] = _taking(found["initial"], lines="off")
-        found["training"] = _taking(found["training"], policy_temperature="1", value_weight="0.5")
-    return found
+        by_name["initial"] = _taking(by_name["initial"], lines="off")
+        by_name["training"] = _taking(by_name["training"], policy_temperature="1", value_weight="0.5")
+    return by_name
 
 
 def _taking(template: Template, **defaults: str) -> Template:
-    """A template with more parameters, each an option of its program."""
+    """Return a copy of the template with additional parameters, each passed as a command-line option."""
     options = (word for name in defaults for word in (f"--{name.replace('_', '-')}", f"{{{name}}}"))
     return replace(template, argv=(*template.argv, *options), defaults={**template.defaults, **defaults})
 
 
 class Sizes(Struct, frozen=True):
-    """The figures in which configs differ."""
+    """The hyperparameters that differ between game configs."""
 
     players: int
     weight: int
@@ -116,39 +115,39 @@ class Sizes(Struct, frozen=True):
     simulations: int
     games_between: int
     window_games: int
-    #: in percent; see `Training.window_growth_percent`
+    #: In percent; see `Training.window_growth_percent`.
     window_growth: int
-    #: optimiser steps for each thousand new games
+    #: Optimizer steps per 1,000 new games.
     steps: int
     batch_size: int
-    #: of the training, by games played
+    #: Learning rate schedule, keyed by the number of games played.
     learning_rates: Mapping[int, str]
     groups_per_job: int
     floor_games: int
     cap_games: int
     baseline_games: int
     opening_plies: int
-    #: most random plies at the start of a selfplay game
+    #: Maximum number of random plies at the start of a self-play game.
     selfplay_plies: int
     harness: str = "policy-only"
     harness_simulations: int = 8
-    #: of the bare policy
+    #: Sampling temperature for policy-only play.
     temperature: str = "0.2"
-    #: whether the search tries every leaf for a win at once
+    #: Whether the search checks every leaf for an immediate win.
     foresight: str = "on"
-    #: how long a selfplay job plays on any machine; 0: it plays `games_per_job` games
+    #: Duration of a self-play job, regardless of machine speed. If 0, a job plays `games_per_job` games.
     job_ms: int = 0
     stock: int = 2
     elo1: int = 70
-    #: whether the net is told the lines through each cell
+    #: Whether the network receives features for the lines that pass through each cell.
     lines: str = "on"
-    #: of the training: how much softer than the search's the learnt policy is, and how much the scores count beside it
+    #: The temperature that softens the search policy used as the training target, and the weight of the value loss.
     policy_temperature: str = "1"
     value_weight: str = "0.5"
 
 
 def game_config(sizes: Sizes, needs: Needs, training_needs: Needs) -> GameConfig:
-    """A config's stages from its figures. Training goes first, then gauntlets, then selfplay."""
+    """Build a game config from `sizes`. Training has the highest priority, then gating matches, then self-play."""
     return GameConfig(
         initial=Stage(
             template="initial",
@@ -226,15 +225,16 @@ def _demo_sizes(
     temperature: str,
     foresight: str = "on",
 ) -> Sizes:
-    """Figures for two ordinary cores: a generation takes about a minute, process starts included.
+    """Return hyperparameters for two ordinary CPU cores, on which a model generation takes about a minute with startup.
 
-    A drop-k game has one action per column, so 16 simulations look at each of 7 to 9 columns at least once. The gate
-    plays the bare policy: it measures what was learnt and not what the search adds, an untrained net is exactly as
-    strong as random play, and 200 games cost less than starting the process.
+    A drop-k game has one action per column, so 16 simulations visit each of the 7 to 9 columns at least once. Gating
+    matches use the policy without search, for three reasons: the result measures only what the model has learned, an
+    untrained model is exactly as strong as random play, and 200 games take less time than starting the process.
 
-    Selfplay begins with up to 20 random plies, so that nets know positions that good players avoid. A training sees
-    each new position about three times; small batches learn more from as many positions. The learning rate falls as
-    the window grows, so that a net keeps what older games have taught it.
+    Self-play games start with up to 20 random plies, so that models also learn positions that strong players avoid.
+    Training samples each new position about three times, and small batches learn more from the same number of
+    positions. The learning rate decreases as the training window grows, so that a model retains what it learned from
+    older games.
     """
     group = 2 if players == 2 else 2 * players
     return Sizes(
@@ -280,8 +280,8 @@ DEMO_SIZES: Mapping[str, Sizes] = {
         groups_per_job=100,
         temperature="0.1",
     ),
-    # Three untrained players who see every threat stop each other: two games in three are drawn and say nothing.
-    # Without foresight three in a hundred are.
+    # With `foresight` on, three untrained players block every threat, so two thirds of the games are uninformative
+    # draws. With it off, 3 % are draws.
     "hex8_3p": _demo_sizes(
         players=3,
         weight=6,
@@ -295,9 +295,10 @@ DEMO_SIZES: Mapping[str, Sizes] = {
 
 
 def fleet_sizes(board: str, players: int) -> Sizes:
-    """Figures for a GPU fleet: larger boards get larger nets, fewer games a job and longer windows.
+    """Return hyperparameters for a GPU fleet. Larger boards get larger networks, fewer games per job and longer
+    windows.
 
-    The learning rate begins at a third, as KataGo's, and falls late, as AlphaZero's.
+    The learning rate starts at a third of its peak, as in KataGo, and decays late, as in AlphaZero.
     """
     large = board in ("square19", "hexagonal")
     return Sizes(
@@ -328,7 +329,9 @@ def fleet_sizes(board: str, players: int) -> Sizes:
 
 
 def demo(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
-    """Settings of the demo: short times, so that a kill is seen and healed while one watches."""
+    """Return the demo profile. Its timeouts are short, so that a viewer can watch the cluster recover from a killed
+    node.
+    """
     slot = Needs(cpu_slots=1)
     return {
         "timing": st.Timing(
@@ -348,7 +351,7 @@ def demo(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
 
 
 def fleet(level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
-    """Settings for GPU machines: selfplay shares a GPU by its reserved memory, training takes one whole."""
+    """Return the profile for GPU machines. Self-play jobs share a GPU by reserved memory; training uses a whole GPU."""
     gib = 1 << 30
     selfplay = Needs(gpus=1, vram_bytes=4 * gib, ram_bytes=4 * gib)
     training = {
@@ -371,13 +374,13 @@ class Profile(StrEnum):
 
 
 def settings(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> dict[str, Struct]:
-    """The settings of a profile by their names, as a cluster of that feature level takes them."""
-    found = demo(level) if profile is Profile.DEMO else fleet(level)
-    return {name: feature_levels.as_known_at(value, level) for name, value in found.items()}
+    """Return a profile's settings by name, in the form that a cluster at feature level `level` accepts."""
+    profile_settings = demo(level) if profile is Profile.DEMO else fleet(level)
+    return {name: feature_levels.as_known_at(value, level) for name, value in profile_settings.items()}
 
 
 def commands(profile: Profile, level: int = SUPPORTED_FEATURE_LEVEL) -> list[bytes]:
-    """Encoded commands that set what is not set yet."""
+    """Return encoded commands that create each of the profile's settings unless it already exists."""
     return [
         encode_command(ChangeSetting(name, settings_codec.encode(value), expected_version=0, by="bootstrap"))
         for name, value in settings(profile, level).items()

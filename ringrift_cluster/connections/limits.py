@@ -1,7 +1,7 @@
-"""Limits of the HTTP port that uvicorn lacks: how many connections, how slow, and how large a request may be.
+"""HTTP limits that uvicorn does not provide: the number of connections, and the speed and size of requests.
 
-A connection beyond a limit is closed, with a problem document where one can still be sent. A request costs a few
-assignments: all connections are checked once a second.
+A connection that exceeds a limit is closed, with a problem document if one can still be sent. The overhead per request
+is only a few assignments, because a periodic sweep checks all connections once per second.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from ringrift_cluster.protocol import problems
 from ringrift_cluster.protocol.problems import Problem
 from statemachine.errors import Code
 
-#: key in the extensions of an ASGI scope: its connection, which writes an answer's body without ASGI's messages
+#: ASGI scope extension key for the connection, which lets a handler write the response body without ASGI messages.
 BODY_WRITER = "ringrift.writer"
-#: what is at least so large leaves at once, with what waited before it
+#: Buffered writes are flushed immediately when they reach this size.
 LARGE_BYTES = 16 * 1024
 
 
 class CoalescedWrites:
-    """An asyncio transport whose small writes wait for the end of the loop's present turn.
+    """An asyncio transport that buffers small writes until the end of the current event loop iteration.
 
-    uvicorn writes the head and the body of an answer apart: two system calls here, two packets, and a client that
-    wakes twice.
+    uvicorn writes the headers and the body of a response separately. Without buffering, that costs two system calls,
+    two packets and two client wakeups.
     """
 
     def __init__(self, transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> None:
@@ -77,61 +77,61 @@ class CoalescedWrites:
 
 
 SWEEP_S = 1.0
-#: a refused sender may go on for so long, so that it reads why before its connection breaks
+#: How long a rejected client may keep sending, so that it can read the error before the connection is reset.
 LINGER_S = 2.0
-#: what is read of a body that nobody wants, so that its connection can be used again
+#: Maximum size of an unwanted request body that is read and discarded so that the connection can be reused.
 DISCARD_BYTES = 16 * 1024 * 1024
-#: set on the scope of a request whose handler looks itself whether its body still comes
+#: ASGI scope key set by handlers that enforce their own timeout on the request body.
 TRICKLES = "ringrift.trickles"
-#: file descriptors that are kept for everything but HTTP connections
+#: Number of file descriptors reserved for uses other than HTTP connections.
 SPARE_FILES = 512
-#: what a node makes use of, and the most that macOS takes where it calls the limit unlimited (its OPEN_MAX)
+#: Open-file limits to try: the preferred limit, then OPEN_MAX, the most macOS accepts under an "unlimited" hard limit.
 OPEN_FILES = (65_536, 10_240)
 
 
 @dataclass(frozen=True, slots=True)
 class ConnectionLimits:
-    """Beyond `connections` the idle one that has waited longest gives way."""
+    """Limits of the HTTP server. When `connections` is reached, the longest-idle connection is closed."""
 
     connections: int = 8192
-    #: TLS handshakes at one time
+    #: Maximum number of concurrent TLS handshakes.
     handshakes: int = 256
     url_bytes: int = 8 * 1024
-    #: names and values together, and how many
+    #: Maximum total size of header names and values, and maximum number of headers.
     header_bytes: int = 64 * 1024
     headers: int = 100
-    #: a request line and its headers take at most this long, as does a first byte
+    #: Timeout for receiving the request line and headers, and also for the first byte on a new connection.
     head_s: float = 10.0
     idle_s: float = 65.0
-    #: after a grace a body brings at least this much a second
+    #: Minimum transfer rate of a request body, enforced after `body_grace_s`.
     body_bytes_per_s: int = 1024
     body_grace_s: float = 20.0
-    #: an answer of which nothing was read for so long is over
+    #: A connection is closed if the client reads nothing of its response for this long.
     unread_s: float = 30.0
-    #: unread answers of all connections together
+    #: Maximum total size of unread responses across all connections.
     unread_bytes: int = 256 * 1024 * 1024
-    #: requests sent ahead on one connection
+    #: Maximum number of pipelined requests per connection.
     pipelined: int = 32
 
 
 def with_room_for_files(limits: ConnectionLimits) -> ConnectionLimits:
-    """Raise this process's limit of open files as far as is of use, and keep the connections within what it is then."""
+    """Raise the process's open-file limit, and return `limits` reduced to fit the resulting number of descriptors."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in OPEN_FILES:
-        raised = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        if soft == resource.RLIM_INFINITY or soft >= raised:
+    for target in OPEN_FILES:
+        new_limit = target if hard == resource.RLIM_INFINITY else min(target, hard)
+        if soft == resource.RLIM_INFINITY or soft >= new_limit:
             break
         with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (raised, hard))
-            soft = raised
+            resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
+            soft = new_limit
     if soft == resource.RLIM_INFINITY:
         return limits
-    most = min(limits.connections, max(soft - SPARE_FILES, soft // 2))
-    return replace(limits, connections=most, handshakes=min(limits.handshakes, most // 4))
+    max_connections = min(limits.connections, max(soft - SPARE_FILES, soft // 2))
+    return replace(limits, connections=max_connections, handshakes=min(limits.handshakes, max_connections // 4))
 
 
 class Connections:
-    """All connections of one server. Runs on its event loop."""
+    """Tracks all connections of a server. Must be used on the server's event loop."""
 
     def __init__(
         self, limits: ConnectionLimits = ConnectionLimits(), clock: Callable[[], float] = time.monotonic
@@ -140,44 +140,45 @@ class Connections:
         self.clock = clock
         self.refusals: Counter[str] = Counter()
         self.open: dict[Connection, None] = {}
-        #: without a request in progress, longest first; those that never made one apart
+        #: Connections with no request in progress, oldest first. `silent` holds those that have never sent a request.
         self.silent: dict[Connection, None] = {}
         self.idle: dict[Connection, None] = {}
         self._sweep: asyncio.TimerHandle | None = None
-        #: the part of an answer that was last written to a stream, and its chunk
+        #: Cache of the most recently streamed body part and its chunked encoding.
         self._part = self._chunk = b""
 
     def protocol(self, why_refused: Callable[[bytes, Headers], str] = lambda *_: "") -> type[Connection]:
-        """The class that uvicorn makes one of for each connection.
+        """Return the protocol class that uvicorn instantiates for each connection.
 
-        `why_refused` is asked about every request, by its method and headers; what it says is answered instead.
+        `why_refused` is called with the method and headers of each request. If it returns a reason, the request is
+        rejected with that reason.
         """
         return type("Connection", (Connection,), {"all": self, "why_refused": staticmethod(why_refused)})
 
     def metrics(self) -> dict[str, float]:
-        """For the metrics."""
+        """Return the connection count and the number of rejections as metrics."""
         return {"http_connections": len(self.open), "http_refusals_total": sum(self.refusals.values())}
 
     def chunk(self, part: bytes) -> bytes:
-        """A part of an answer as HTTP has it. Many streams are given the same one, one after the other."""
+        """Encode a body part as an HTTP chunk. The result is cached because many streams send the same part in turn."""
         if part is not self._part:
             self._part, self._chunk = part, b"%x\r\n%b\r\n" % (len(part), part)
         return self._chunk
 
     def make_room(self) -> bool:
-        """Close the connection that has been idle longest; false when none is idle."""
-        waiting = self.silent or self.idle
-        if waiting:
-            next(iter(waiting)).cut("too_many_connections")
-        return bool(waiting)
+        """Close the longest-idle connection. Return False if no connection is idle."""
+        candidates = self.silent or self.idle
+        if candidates:
+            next(iter(candidates)).cut("too_many_connections")
+        return bool(candidates)
 
-    def enter(self, newcomer: Connection) -> None:
+    def enter(self, connection: Connection) -> None:
         if len(self.open) >= self.limits.connections and not self.make_room():
-            newcomer.cut("too_many_connections")
-        self.open[newcomer] = None
-        self.silent[newcomer] = None
+            connection.cut("too_many_connections")
+        self.open[connection] = None
+        self.silent[connection] = None
         if self._sweep is None:
-            self._sweep = newcomer.loop.call_later(SWEEP_S, self._look, newcomer.loop)
+            self._sweep = connection.loop.call_later(SWEEP_S, self._look, connection.loop)
 
     def leave(self, connection: Connection) -> None:
         for group in (self.open, self.silent, self.idle):
@@ -188,7 +189,7 @@ class Connections:
         self.sweep()
 
     def sweep(self) -> None:
-        """End the connections that exceed a time limit or hold too much unread data."""
+        """Close the connections that exceed a time limit or have too much unread data."""
         now = self.clock()
         unread: list[tuple[int, Connection]] = []
         for connection in list(self.open):
@@ -197,7 +198,7 @@ class Connections:
                 unread.append((size, connection))
         total = sum(size for size, _ in unread)
         if total > self.limits.unread_bytes:
-            unread.sort(key=lambda one: one[0])
+            unread.sort(key=lambda entry: entry[0])
             while total > self.limits.unread_bytes:
                 size, connection = unread.pop()
                 connection.cut("too_much_unread")
@@ -205,7 +206,7 @@ class Connections:
 
 
 def plain_response(status: int, media_type: str, body: bytes) -> bytes:
-    """Head and body of an answer, after which the connection closes."""
+    """Build a raw HTTP response with `connection: close`."""
     return b"HTTP/1.1 %d %b\r\ncontent-type: %b\r\ncontent-length: %d\r\nconnection: close\r\n\r\n%b" % (
         status,
         http.HTTPStatus(status).phrase.encode(),
@@ -216,13 +217,13 @@ def plain_response(status: int, media_type: str, body: bytes) -> bytes:
 
 
 def refusal_response(problem: Problem) -> bytes:
-    """The whole answer that refuses a request."""
+    """Build the raw HTTP response that rejects a request with `problem`."""
     body = msgspec.json.encode(problems.problem_document(problem))
     return plain_response(problems.TABLE[problem.code].status, problems.MEDIA_TYPE, body)
 
 
 class Connection(HttpToolsProtocol):
-    """One connection. `Connections.protocol` sets what all of them share."""
+    """An HTTP connection that enforces `ConnectionLimits`. `Connections.protocol` sets the shared class attributes."""
 
     all: Connections
     why_refused: Callable[[bytes, Headers], str]
@@ -233,16 +234,16 @@ class Connection(HttpToolsProtocol):
         self._head_bytes = 0
         self._since = self.all.clock()
         self._body_bytes = 0
-        #: read since the parser last made something of it
+        #: Bytes received since the last parser callback.
         self._loose_bytes = 0
         self._discarded_bytes = 0
         self._unread = (0, 0.0)
         self._problem: Problem | None = None
         self._linger_until: float | None = None
-        #: why nothing more is taken here, said after the answers that are due
+        #: The pending rejection, which is sent after the responses to earlier requests. Further input is discarded.
         self._last_answer: Problem | None = None
 
-    # What asyncio calls
+    # asyncio callbacks
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(CoalescedWrites(transport, self.loop))  # type: ignore[arg-type]
@@ -260,18 +261,18 @@ class Connection(HttpToolsProtocol):
         try:
             self.parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            # An offer that is not taken up: the request has been answered like any other.
+            # The protocol upgrade is ignored, and the request is handled as a normal one.
             self._loose_bytes = 0
         except httptools.HttpParserError as error:
-            self.refuse(self._problem or Problem(Code.INVALID, f"this is no HTTP request: {error}"))
+            self.refuse(self._problem or Problem(Code.INVALID, f"invalid HTTP request: {error}"))
         else:
             if self._loose_bytes > self.all.limits.header_bytes:
                 self.refuse(self._too_large())
 
     def timeout_keep_alive_handler(self) -> None:
-        """uvicorn's own limit of idle time. `poll` looks after that here."""
+        """Disable uvicorn's keep-alive timeout, because `poll` enforces the idle timeout."""
 
-    # What the parser calls; what is raised here arrives in data_received as a parser's error
+    # Parser callbacks. Exceptions raised here reach data_received as parser errors.
 
     def on_message_begin(self) -> None:
         super().on_message_begin()
@@ -283,7 +284,7 @@ class Connection(HttpToolsProtocol):
         self._loose_bytes = 0
         self.url += url
         if len(self.url) > self.all.limits.url_bytes:
-            self._refused("uri_too_long", f"the path and query are over {self.all.limits.url_bytes} bytes")
+            self._refused("uri_too_long", f"the path and query exceed {self.all.limits.url_bytes} bytes")
 
     def on_header(self, name: bytes, value: bytes) -> None:
         super().on_header(name, value)
@@ -296,22 +297,22 @@ class Connection(HttpToolsProtocol):
     def on_headers_complete(self) -> None:
         self._head_since = None
         method = self.parser.get_method()
-        bodied = any(k == b"transfer-encoding" or (k == b"content-length" and v != b"0") for k, v in self.headers)
-        if bodied and method in (b"GET", b"HEAD"):
-            self._refused(Code.INVALID, f"{method.decode()} takes no body; parameters go into the query")
-        if self.parser.should_upgrade() and (bodied or method == b"CONNECT"):
-            self._refused(Code.INVALID, "this port speaks HTTP/1.1 only; send the request without Upgrade or CONNECT")
+        has_body = any(k == b"transfer-encoding" or (k == b"content-length" and v != b"0") for k, v in self.headers)
+        if has_body and method in (b"GET", b"HEAD"):
+            self._refused(Code.INVALID, f"a {method.decode()} request must not have a body; use query parameters")
+        if self.parser.should_upgrade() and (has_body or method == b"CONNECT"):
+            self._refused(Code.INVALID, "only HTTP/1.1 is supported; send the request without Upgrade or CONNECT")
         if reason := self.why_refused(method, self.headers):
             self._refused("other_site", reason)
         if len(self.pipeline) >= self.all.limits.pipelined:
-            self._refused("busy", "too many requests were sent ahead on one connection; wait for the answers")
+            self._refused("busy", "too many pipelined requests on this connection; wait for the responses")
         self.all.silent.pop(self, None)
         self.all.idle.pop(self, None)
         self._since = self.all.clock()
         self._body_bytes = self._discarded_bytes = 0
         super().on_headers_complete()
         if self.parser.should_upgrade():
-            # The parser takes what follows for another protocol.
+            # The parser treats all following bytes as another protocol, so the connection cannot be reused.
             self.cycle.keep_alive = False
 
     def on_body(self, body: bytes) -> None:
@@ -327,12 +328,12 @@ class Connection(HttpToolsProtocol):
         self.all.idle[self] = None
         super().on_response_complete()
         if unread_body and self.expect_100_continue and not self._body_bytes:
-            # It waits to be told to send the body, which it no longer is: what comes next could be either.
+            # The client never received 100 Continue, so its next bytes could be either the body or a new request.
             self._close_slowly()
         elif self._last_answer is not None and not self._in_progress() and not self.transport.is_closing():
             self.refuse(self._last_answer)
 
-    # What a stream of many followers asks for, once the head of its answer is out
+    # Direct writes for the replication stream, used after the response headers have been sent
 
     def write_body(self, body: bytes) -> None:
         self.transport.write(self.all.chunk(body))
@@ -345,10 +346,10 @@ class Connection(HttpToolsProtocol):
     def closed(self) -> bool:
         return self.transport.is_closing()
 
-    # The ends
+    # Closing the connection
 
     def shutdown(self) -> None:
-        """The node leaves. Under TLS an idle connection is cut: its client would have to say goodbye first."""
+        """Close the connection at node shutdown. Abort an idle TLS connection instead of waiting for the client."""
         if not self._in_progress() and self.transport.get_extra_info("ssl_object") is not None:
             self.transport.abort()
         else:
@@ -357,7 +358,8 @@ class Connection(HttpToolsProtocol):
     def _too_large(self) -> Problem:
         limits = self.all.limits
         return Problem(
-            "headers_too_large", f"at most {limits.headers} headers of {limits.header_bytes} bytes together are taken"
+            "headers_too_large",
+            f"request headers exceed the limit of {limits.headers} headers or {limits.header_bytes} bytes in total",
         )
 
     def _refused(self, code: str, detail: str) -> None:
@@ -365,7 +367,7 @@ class Connection(HttpToolsProtocol):
         raise ValueError(detail)
 
     def refuse(self, problem: Problem) -> None:
-        """Say why, after the answers to whole requests that came before, and close."""
+        """Send an error response and close the connection, after responding to earlier complete requests."""
         if self._in_progress() and not self.cycle.more_body:
             self._last_answer = problem
             return
@@ -375,19 +377,19 @@ class Connection(HttpToolsProtocol):
         self.all.refusals[problem.code] += 1
         self.transport.write(refusal_response(problem))
         if self.cycle is not None:
-            # Whoever still reads this request's body learns that there is no more.
+            # Notify a handler that is still reading the request body of the disconnect.
             self.cycle.disconnected = True
             self.cycle.message_event.set()
         self._close_slowly()
 
     def cut(self, reason: str) -> None:
-        """End it at once, without a word."""
+        """Abort the connection immediately, without sending a response."""
         self.all.refusals[reason] += 1
         self.all.leave(self)
         self.transport.abort()
 
     def _close_slowly(self) -> None:
-        # Closed with bytes unread, TCP would reset the connection and take the answer back.
+        # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
         if self._linger_until is None and self.transport.can_write_eof() and not self.transport.is_closing():
             self._linger_until = self.all.clock() + LINGER_S
             self._discarded_bytes = 0
@@ -404,39 +406,41 @@ class Connection(HttpToolsProtocol):
     def _in_progress(self) -> bool:
         return self.cycle is not None and not self.cycle.response_complete
 
-    # Once a second
+    # Periodic checks
 
     def poll(self, now: float, limits: ConnectionLimits) -> int:
-        """End it when it is too slow; returns the bytes of answers that the other end has not read."""
+        """Close the connection if it has timed out. Return the number of unread response bytes."""
         if self.transport.is_closing():
-            # A closing transport keeps its socket until its buffer is read. Only with TLS does asyncio limit that time.
+            # A closing transport keeps its socket until the buffer drains. asyncio limits that time only for TLS.
             return self._look_at_answer(now, limits) if self.scheme == "http" else 0
         if self._linger_until is not None:
             if now > self._linger_until:
                 self.transport.abort()
             return 0
         if self.flow.read_paused:
-            # We are the slow ones.
+            # The server has paused reading, so the delay does not count against the client.
             self._head_since = None if self._head_since is None else now
         if self._head_since is not None and now - self._head_since > limits.head_s:
-            self.refuse(Problem("request_timeout", f"the headers took over {limits.head_s:g} s"))
+            self.refuse(Problem("request_timeout", f"request headers were not received within {limits.head_s:g} s"))
         elif not self._in_progress():
             idle_limit_s = limits.head_s if self in self.all.silent else limits.idle_s
-            # A request that has begun gets the whole of `head_s`, however long the connection was idle before it.
+            # Once a request has started, it gets the full `head_s`, regardless of the preceding idle time.
             if self._head_since is None and now - self._since > idle_limit_s:
                 self.transport.close()
         elif self.cycle.more_body and not self.flow.read_paused and TRICKLES not in self.cycle.scope:
             late_s = now - self._since - limits.body_grace_s
             if late_s * limits.body_bytes_per_s > self._body_bytes:
                 self.refuse(
-                    Problem("request_timeout", f"the body came at under {limits.body_bytes_per_s} bytes a second")
+                    Problem(
+                        "request_timeout", f"the request body arrived at less than {limits.body_bytes_per_s} bytes/s"
+                    )
                 )
         return self._look_at_answer(now, limits)
 
     def _look_at_answer(self, now: float, limits: ConnectionLimits) -> int:
         size = self.transport.get_write_buffer_size()
-        before, since = self._unread
-        if not size or size < before or not before:
+        previous_size, since = self._unread
+        if not size or size < previous_size or not previous_size:
             self._unread = (size, now)
         elif now - since > limits.unread_s:
             self.cut("unread")

@@ -1,10 +1,12 @@
-"""Accepting connections on the HTTP and Raft ports, with bounded handshakes.
+"""Accepts connections on the HTTP and Raft ports, and limits the number of concurrent handshakes.
 
-asyncio's own server accepts as many connections in a row as wait, whatever else there is to do and however many files
-the process may open. It would not count handshakes either, and gives each a minute. Here one that has not authenticated
-is one of a fixed number. When their number is reached, a new one replaces the least trusted, so nobody can keep the
-voters out by occupying all places. Least trusted is, in this order: who has not named a voter, who comes from an
-address that no voter has come from, who shares an address with the most others, who came first.
+asyncio's own server accepts all queued connections in a row, regardless of other work and of the open-file limit. It
+also does not limit the number of handshakes, and allows each one a minute.
+
+This module limits the number of unauthenticated connections. At the limit, a new connection evicts the least trusted
+one, so an attacker cannot lock out the voters by occupying all slots. Eviction prefers, in this order: connections that
+have not claimed to be a voter, those from an address that no voter has used, those from the address with the most
+connections, and the oldest.
 """
 
 from __future__ import annotations
@@ -26,16 +28,16 @@ from statemachine.errors import Code
 
 log = logging.getLogger(__name__)
 
-#: unauthenticated connections at one time, on the Raft port
+#: Maximum number of concurrent unauthenticated connections on the Raft port.
 MAX_PENDING = 64
-#: connections accepted in a row before anything else gets a turn
+#: Number of connections to accept before yielding to the event loop.
 ACCEPTED_IN_A_ROW = 16
-#: after a failed accept (the process or the kernel has no file descriptors left), try again after this
+#: Retry delay after accept() fails because the process or the kernel has run out of file descriptors.
 PAUSE_S = 0.1
 
 
 class HasTransport(Protocol):
-    """An asyncio protocol that shows its transport; None until its TLS handshake is complete."""
+    """An asyncio protocol that exposes its transport, which is None until the TLS handshake completes."""
 
     @property
     def transport(self) -> asyncio.Transport | None: ...
@@ -46,11 +48,11 @@ P = TypeVar("P", bound=HasTransport)
 
 @dataclass(eq=False, slots=True)
 class PendingConnection:
-    """One unauthenticated connection; `close` ends it at once."""
+    """An unauthenticated connection. Calling `close` aborts it immediately."""
 
     origin: str
     close: Callable[[], object]
-    #: it says that it is one of the voters, which proves nothing yet
+    #: Whether the remote end has claimed to be a voter. The claim has not been verified yet.
     greeted: bool = False
 
 
@@ -60,38 +62,38 @@ class PendingConnections:
     def __init__(self, limit: int = MAX_PENDING) -> None:
         self._limit = limit
         self._pending: list[PendingConnection] = []
-        #: where each voter last proved itself from
+        #: The address from which each voter last authenticated.
         self._origins: dict[str, str] = {}
 
     def __len__(self) -> int:
         return len(self._pending)
 
     def add(self, connection: PendingConnection) -> PendingConnection | None:
-        """Take one more; returns the one to close for it, if any."""
+        """Add a connection. If that exceeds the limit, return the connection that the caller must close."""
         self._pending.append(connection)
         if len(self._pending) <= self._limit:
             return None
-        count = Counter(c.origin for c in self._pending)
-        known = set(self._origins.values())
+        per_origin = Counter(c.origin for c in self._pending)
+        voter_origins = set(self._origins.values())
         older = self._pending[:-1]
-        # Of equals, max returns the one that came first.
-        least = max(older, key=lambda c: (not c.greeted, c.origin not in known, count[c.origin]))
-        self._pending.remove(least)
-        return least
+        # On a tie, max() returns the oldest connection.
+        evicted = max(older, key=lambda c: (not c.greeted, c.origin not in voter_origins, per_origin[c.origin]))
+        self._pending.remove(evicted)
+        return evicted
 
     def remove(self, connection: PendingConnection) -> None:
-        """It is closed or authenticated."""
+        """Stop tracking a connection that has closed or authenticated."""
         if connection in self._pending:
             self._pending.remove(connection)
 
     def authenticated(self, connection: PendingConnection, voter: str) -> None:
-        """It is `voter`, so its address is one that voters come from."""
+        """Stop tracking a connection that has authenticated as `voter`, and remember its address as trusted."""
         self._origins[voter] = connection.origin
         self.remove(connection)
 
 
 def origin_of(address: str) -> str:
-    """The key by which connections of one host are counted: an IPv6 host owns its whole /64."""
+    """Return the key for counting connections per host. IPv6 addresses are grouped by /64, which one host can own."""
     try:
         ip = ip_address(address.partition("%")[0])
     except ValueError:
@@ -107,50 +109,55 @@ async def accept(
     admit: Callable[[socket.socket, str], None],
     make_room: Callable[[], object] = lambda: None,
 ) -> None:
-    """Give each connection and its origin to `admit`, until cancelled.
+    """Accept connections and pass each one, with its origin, to `admit`, until cancelled.
 
-    Counts `accept_failed`; `make_room` is to close something then, since there are no file handles left.
+    If accept() fails, count `accept_failed` in `refusals` and call `make_room`, which should free a file descriptor.
     """
     loop = asyncio.get_running_loop()
-    run = 0
+    batch_count = 0
     while True:
         try:
-            taken, address = await loop.sock_accept(listener)
+            client_socket, address = await loop.sock_accept(listener)
         except OSError as error:
             refusals["accept_failed"] += 1
             log.warning("event=accept_failed error=%s", error)
             make_room()
             await asyncio.sleep(PAUSE_S)
             continue
-        admit(taken, origin_of(str(address[0])))
-        run = (run + 1) % ACCEPTED_IN_A_ROW
-        if not run:
+        admit(client_socket, origin_of(str(address[0])))
+        batch_count = (batch_count + 1) % ACCEPTED_IN_A_ROW
+        if not batch_count:
             await asyncio.sleep(0)
 
 
 async def connect(
-    taken: socket.socket, protocol: Callable[[], P], tls: ssl.SSLContext | None, handshake_s: float, *, clear_too: bool
+    client_socket: socket.socket,
+    protocol: Callable[[], P],
+    tls: ssl.SSLContext | None,
+    handshake_s: float,
+    *,
+    clear_too: bool,
 ) -> tuple[asyncio.Transport, P]:
-    """Make the protocol of an accepted connection, after its TLS handshake. With `clear_too` it may be without TLS.
+    """Perform the TLS handshake on an accepted socket, if TLS is configured, and return its transport and protocol.
 
-    Raises OSError and TimeoutError.
+    If `clear_too` is true, unencrypted connections are also accepted. Raises OSError and TimeoutError.
     """
     if tls is not None and clear_too:
         async with asyncio.timeout(handshake_s):
-            tls = tls if await speaks_tls(taken) else None
-    made: Any = protocol()
-    with aborted_on_cancel(made):
+            tls = tls if await speaks_tls(client_socket) else None
+    instance: Any = protocol()
+    with aborted_on_cancel(instance):
         return await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: made, taken, ssl=tls, ssl_handshake_timeout=handshake_s if tls else None
+            lambda: instance, client_socket, ssl=tls, ssl_handshake_timeout=handshake_s if tls else None
         )
 
 
 @contextlib.contextmanager
 def aborted_on_cancel(protocol: HasTransport) -> Iterator[None]:
-    """End a connection at once when the task that makes it is cancelled.
+    """Abort the connection immediately if the task that is establishing it is cancelled.
 
-    If the handshake has just ended, asyncio would wait half a minute for the other end to close TLS, and keep the
-    socket's number from the next connection that gets it.
+    Otherwise, if the handshake has just completed, asyncio waits 30 s for the remote end to close the TLS session.
+    During that time, a new connection that gets the same file descriptor number cannot use it.
     """
     try:
         yield
@@ -160,36 +167,36 @@ def aborted_on_cancel(protocol: HasTransport) -> Iterator[None]:
         raise
 
 
-async def speaks_tls(taken: socket.socket) -> bool:
-    """Whether a connection begins with a TLS record; waits for its first byte."""
+async def speaks_tls(client_socket: socket.socket) -> bool:
+    """Wait for the first byte of a connection and return whether it starts a TLS record."""
     loop = asyncio.get_running_loop()
     while True:
         try:
-            return taken.recv(1, socket.MSG_PEEK) == b"\x16"
+            return client_socket.recv(1, socket.MSG_PEEK) == b"\x16"
         except BlockingIOError:
-            arrived = asyncio.Event()
-            loop.add_reader(taken, arrived.set)
+            readable = asyncio.Event()
+            loop.add_reader(client_socket, readable.set)
             try:
-                await arrived.wait()
+                await readable.wait()
             finally:
-                loop.remove_reader(taken)
+                loop.remove_reader(client_socket)
 
 
-#: how long a TLS handshake on the HTTPS port may take
+#: Timeout for a TLS handshake on the HTTPS port.
 HANDSHAKE_S = 10.0
-#: how long, and how many reads, a client that speaks plain HTTP to this port has to take the answer
+#: Limits on the time and number of reads spent letting a plain HTTP client on the TLS port receive the error response.
 LINGER_S = 2.0
 DISCARDED_READS = 64
 IN_CLEAR = refusal_response(
     Problem(
         Code.INVALID,
-        "this port speaks TLS: use https:// and the cluster's ca.crt (commands: RINGRIFT_TLS_CA, nodes: --tls-ca)",
+        "this port requires TLS: use https:// and the cluster's ca.crt (CLI: RINGRIFT_TLS_CA, nodes: --tls-ca)",
     )
 )
 
 
 class HttpListener:
-    """The listener of one HTTP or HTTPS socket; to uvicorn it is a server like asyncio's."""
+    """Accepts connections on an HTTP or HTTPS socket. uvicorn uses this class in place of an asyncio server."""
 
     def __init__(
         self,
@@ -202,8 +209,11 @@ class HttpListener:
         make_room: Callable[[], object],
         clear_too: bool = False,
     ) -> None:
-        """Begins at once, with at most so many TLS handshakes at one time. `refusals` counts `tls` (no handshake) and
-        `too_many_handshakes`. With `clear_too` connections without TLS are accepted too."""
+        """Start accepting connections, with at most `handshakes` concurrent TLS handshakes.
+
+        `refusals` counts `tls` (failed handshakes) and `too_many_handshakes`. If `clear_too` is true, unencrypted
+        connections are also accepted.
+        """
         self._listener = listener
         self._tls = tls
         self._protocol = protocol
@@ -214,19 +224,19 @@ class HttpListener:
         self._accepting = asyncio.get_running_loop().create_task(accept(listener, refusals, self._admit, make_room))
 
     def close(self) -> None:
-        """Accept no more connections, and close those whose handshake is not complete."""
+        """Stop accepting connections, and close those that have not completed their handshake."""
         for task in (self._accepting, *self._shaking):
             task.cancel()
-        # Before it is closed: when a node changes its role the socket lives on under another file descriptor. The loop
-        # would go on watching the old number, which the next server's socket gets again.
+        # Unregister the socket before closing it. After a role change it stays open under another descriptor, so the
+        # event loop would keep watching the old descriptor number, which the next server's socket reuses.
         asyncio.get_running_loop().remove_reader(self._listener)
         self._listener.close()
 
     async def wait_closed(self) -> None:
         await asyncio.wait({self._accepting, *self._shaking})
 
-    def _admit(self, taken: socket.socket, origin: str) -> None:
-        task = asyncio.get_running_loop().create_task(self._shake(taken))
+    def _admit(self, client_socket: socket.socket, origin: str) -> None:
+        task = asyncio.get_running_loop().create_task(self._shake(client_socket))
         connection = PendingConnection(origin, task.cancel)
         self._shaking.add(task)
 
@@ -234,41 +244,41 @@ class HttpListener:
             self._shaking.discard(task)
             self._pending.remove(connection)
             if task.cancelled():
-                # One that never began its handshake closes nothing by itself.
-                taken.close()
+                # A task that is cancelled before it starts does not close its socket.
+                client_socket.close()
 
         task.add_done_callback(done)
         # Without TLS there is no handshake to wait for.
-        replaced = self._pending.add(connection) if self._tls is not None else None
-        if replaced is not None:
+        evicted = self._pending.add(connection) if self._tls is not None else None
+        if evicted is not None:
             self._refusals["too_many_handshakes"] += 1
-            replaced.close()
+            evicted.close()
 
-    async def _shake(self, taken: socket.socket) -> None:
+    async def _shake(self, client_socket: socket.socket) -> None:
         try:
-            if self._tls is not None and not self._clear_too and not await self._begins_with_tls(taken):
+            if self._tls is not None and not self._clear_too and not await self._begins_with_tls(client_socket):
                 self._refusals["tls"] += 1
-                await _explain(taken)
+                await _explain(client_socket)
                 return
-            await connect(taken, self._protocol, self._tls, HANDSHAKE_S, clear_too=self._clear_too)
+            await connect(client_socket, self._protocol, self._tls, HANDSHAKE_S, clear_too=self._clear_too)
         except (OSError, TimeoutError) as error:
-            taken.close()
+            client_socket.close()
             self._refusals["tls"] += 1
             log.debug("event=http_handshake_failed reason=%s", error)
 
-    async def _begins_with_tls(self, taken: socket.socket) -> bool:
+    async def _begins_with_tls(self, client_socket: socket.socket) -> bool:
         async with asyncio.timeout(HANDSHAKE_S):
-            return await speaks_tls(taken)
+            return await speaks_tls(client_socket)
 
 
-async def _explain(taken: socket.socket) -> None:
-    """Answer a client that speaks plain HTTP to a TLS port, in plain HTTP."""
+async def _explain(client_socket: socket.socket) -> None:
+    """Send an unencrypted error response to a client that used plain HTTP on a TLS port."""
     loop = asyncio.get_running_loop()
-    with taken, contextlib.suppress(OSError, TimeoutError):
+    with client_socket, contextlib.suppress(OSError, TimeoutError):
         async with asyncio.timeout(LINGER_S):
-            await loop.sock_sendall(taken, IN_CLEAR)
-            taken.shutdown(socket.SHUT_WR)
-            # Closed with bytes unread, TCP would reset the connection and take the answer back.
+            await loop.sock_sendall(client_socket, IN_CLEAR)
+            client_socket.shutdown(socket.SHUT_WR)
+            # Closing a socket with unread input resets the TCP connection, and the client could lose the response.
             for _ in range(DISCARDED_READS):
-                if not await loop.sock_recv(taken, 64 * 1024):
+                if not await loop.sock_recv(client_socket, 64 * 1024):
                     break

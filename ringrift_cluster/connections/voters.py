@@ -1,9 +1,9 @@
-"""`VoterConnection`: which voter the parts of a node ask, where it is, and whom they ask next.
+"""Selects the voter that a node sends each kind of request to, and fails over to the next voter.
 
-the log and its snapshots    from `current`, until `rotate` leaves it for the next one    (feed.voter_client)
-requests for this node       through a channel to the voter that the log comes from       (relay.client)
-commands, leadership         the leader first, then the others
-heartbeats                   `current` first, which spreads them
+Raft log and snapshots    from `current`, until `rotate` switches to the next voter       (feed.voter_client)
+requests to this node     through a reverse tunnel to the voter that streams the log      (relay.client)
+commands, leadership      to the leader first, then to the other voters
+heartbeats                to `current` first, which spreads the load across voters
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ PROPOSE, HEARTBEAT = "/propose", "/heartbeat"
 MSGPACK = "application/msgpack"
 
 CONNECT_S = 2.0
-#: the longest time that a voter waits for the outcome of a proposal
+#: Maximum time that a voter waits for the outcome of a proposal.
 MAX_WAIT_S = 60.0
-#: a voter that could not be reached is asked after the others for so long
+#: An unreachable voter is tried last for this long.
 AVOID_S = 10.0
-#: for a voter to hand leadership over, and for all of them together
+#: Timeouts of a leadership transfer request: per voter, and in total.
 HAND_OVER_S, ALL_HAND_OVER_S = 20.0, 60.0
-#: the longest answer that is read, but for streams and snapshots
+#: Maximum size of a response body, except for streams and snapshots.
 MAX_ANSWER_BYTES = 16 * 1024 * 1024
-#: between rounds over all voters with a proposal that none of them takes
+#: Delay before retrying a proposal that no voter has accepted.
 _BACKOFF = Backoff(0.1, 0.75)
 
 
@@ -56,7 +56,10 @@ _decode_leader = msgspec.json.Decoder(Transferred).decode
 
 
 class VoterConnection:
-    """`urls` maps node ids to "http://host:port". The order is shuffled once, so that nodes spread over voters."""
+    """Sends requests to the voters, with failover.
+
+    `urls` maps node IDs to "http://host:port". The voters are shuffled once, to spread the nodes across them.
+    """
 
     def __init__(
         self,
@@ -67,9 +70,9 @@ class VoterConnection:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         if not urls:
-            raise ValueError("a follower needs at least one voter to follow")
+            raise ValueError("a follower requires at least one voter")
         self._configured = dict(urls)
-        #: addresses as the log has them, and those in use
+        #: The voter URLs from the cluster state, and the URLs currently in use.
         self._logged: Mapping[str, str] = {}
         self._urls = dict(urls)
         self._rng = rng or random.Random()
@@ -78,92 +81,96 @@ class VoterConnection:
         self._http = http
         self._clock = clock
         self.leader: str | None = None
-        #: when voters could not be reached
+        #: The time of the last failed connection to each voter.
         self._missed_s: dict[str, float] = {}
-        #: the voter that the log comes from; empty while none sends it
+        #: The voter that is streaming the Raft log to this node, or empty if there is none.
         self.source = ""
 
-    # Which voter
+    # Voter selection
 
     @property
     def current(self) -> str:
-        """The voter whose log is asked for."""
+        """The voter from which the Raft log is requested."""
         return self._order[0]
 
     @property
     def voting(self) -> list[str]:
-        """The voters by the log, and before that is known by the settings."""
+        """The voters in the cluster state, or the configured voters if the state is not known yet."""
         return [voter for voter in self._order if voter in (self._logged or self._urls)]
 
     def url(self, voter: str) -> str:
         return self._urls[voter]
 
     def rotate(self) -> None:
-        """Use the next voter.
+        """Switch to the next voter.
 
-        The present one may have moved: if the log has another address for it than the settings of this node, the two
-        are tried in turn.
+        The current voter's address may have changed. If the cluster state and the node's settings have different URLs
+        for that voter, successive attempts alternate between the two.
         """
-        left = self._order.pop(0)
-        self._order.append(left)
-        configured, logged = self._configured.get(left, ""), self._logged.get(left, "")
-        # An address without TLS does not replace one with it.
-        if configured and logged and configured.startswith("https:") == logged.startswith("https:"):
-            self._urls[left] = configured if self._urls[left] == logged else logged
+        previous = self._order.pop(0)
+        self._order.append(previous)
+        configured, replicated = self._configured.get(previous, ""), self._logged.get(previous, "")
+        # Never replace an https URL with an http URL.
+        if configured and replicated and configured.startswith("https:") == replicated.startswith("https:"):
+            self._urls[previous] = configured if self._urls[previous] == replicated else replicated
 
     def update_addresses(self, urls: Mapping[str, str]) -> None:
-        """Use the voters that the log has; those of the settings alone come after them."""
+        """Update the voter list from the cluster state. Voters listed only in the node's settings are tried last."""
         if urls == self._logged or not urls:
             return
         self._logged = dict(urls)
-        known = {**{n: u for n, u in self._configured.items() if n not in urls}, **urls}
-        kept = [v for v in self._order if v in urls]
-        added = sorted(urls.keys() - set(kept))
+        merged_urls = {**{n: u for n, u in self._configured.items() if n not in urls}, **urls}
+        retained = [v for v in self._order if v in urls]
+        added = sorted(urls.keys() - set(retained))
         self._rng.shuffle(added)
-        self._order = [*kept, *added, *(v for v in self._order if v in known and v not in urls)]
-        # A request that goes round may still come to a voter that was just removed.
-        self._urls |= known
+        self._order = [*retained, *added, *(v for v in self._order if v in merged_urls and v not in urls)]
+        # Keep the old URLs, because a request in progress may still fail over to a voter that was just removed.
+        self._urls |= merged_urls
 
     def _leader_first(self) -> list[str]:
-        """Its address may be one that this node never reaches, and the others pass on what it is told."""
-        lately = self._clock() - AVOID_S
-        return sorted(self._order, key=lambda one: (self._missed_s.get(one, lately) > lately, one != self.leader))
+        """Return the voters with the leader first, but with recently unreachable voters last.
 
-    # Requests that any voter may take
+        This node may be unable to reach the leader's address. The other voters forward requests to the leader.
+        """
+        cutoff = self._clock() - AVOID_S
+        return sorted(self._order, key=lambda voter: (self._missed_s.get(voter, cutoff) > cutoff, voter != self.leader))
+
+    # Requests that any voter can handle
 
     async def propose(self, commands: Sequence[bytes], timeout_s: float) -> rp.Proposed:
-        """Commit through whichever voter takes it, the leader first.
+        """Commit the commands through any voter that accepts them, trying the leader first.
 
-        Raises NoLeader, Busy, TooLarge, ReadOnly (certainly not committed), OutcomeUnknown.
+        Raises NoLeader, Busy, TooLarge or ReadOnly if the commands were definitely not committed, and OutcomeUnknown if
+        they may have been.
         """
         body = _encode([bytes(command) for command in commands])
 
-        async def ask(voter: str, left_s: float) -> rp.Proposed:
-            wait = {"timeout": min(left_s, MAX_WAIT_S)}
-            return await self._post(voter, PROPOSE, body, _decode_proposed, left_s + 1.0, params=wait)
+        async def ask(voter: str, remaining_s: float) -> rp.Proposed:
+            wait = {"timeout": min(remaining_s, MAX_WAIT_S)}
+            return await self._post(voter, PROPOSE, body, _decode_proposed, remaining_s + 1.0, params=wait)
 
-        # A barrier changes nothing, so it may be asked for again.
-        passing = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
-        return await self._in_turn(self._leader_first, ask, timeout_s, passing, _BACKOFF.pauses(self._rng))
+        # An empty proposal (a barrier) changes nothing, so it is safe to retry.
+        retryable = (rp.NoLeader,) if commands else (rp.NoLeader, rp.OutcomeUnknown)
+        return await self._in_turn(self._leader_first, ask, timeout_s, retryable, _BACKOFF.pauses(self._rng))
 
     async def heartbeat(self, beat: Beat, timeout_s: float) -> int:
-        """Send a sign of life to whichever voter takes it; returns the index it was applied at.
+        """Send a heartbeat to any voter that accepts it, and return the log index at which it was applied.
 
-        Raises ReplicaError, and Refused when the command was refused.
+        Raises ReplicaError, or Refused if the heartbeat was rejected.
         """
         body = _encode(beat)
 
-        async def ask(voter: str, left_s: float) -> _BeatApplied:
-            return await self._post(voter, HEARTBEAT, body, _decode_beat, left_s)
+        async def ask(voter: str, remaining_s: float) -> _BeatApplied:
+            return await self._post(voter, HEARTBEAT, body, _decode_beat, remaining_s)
 
         return (await self._in_turn(self._order.copy, ask, timeout_s)).index
 
     async def transfer_leadership(self, target: str | None) -> str:
-        """Ask for leadership to be handed over; returns who leads then. Raises ReplicaError."""
+        """Request a leadership transfer and return the ID of the new leader. Raises ReplicaError."""
         body = msgspec.json.encode({"target": target} if target else {})
 
-        async def ask(voter: str, left_s: float) -> Transferred:
-            within_s = min(left_s, HAND_OVER_S)
+        async def ask(voter: str, remaining_s: float) -> Transferred:
+            within_s = min(remaining_s, HAND_OVER_S)
             return await self._post(voter, "/admin/election/start", body, _decode_leader, within_s, "application/json")
 
         return (await self._in_turn(self._leader_first, ask, ALL_HAND_OVER_S)).leader_id
@@ -176,22 +183,26 @@ class VoterConnection:
         passing: tuple[type[rp.ReplicaError], ...] = (rp.ReplicaError,),
         pauses: Iterable[float] = (),
     ) -> T:
-        """The first answer of a voter. After errors of `passing` the next one is asked, and all again after a pause."""
+        """Try the voters in order and return the first successful response.
+
+        After an error of a type in `passing`, try the next voter. After all voters have failed, wait for the next delay
+        in `pauses` and start again.
+        """
         deadline = self._clock() + timeout_s
-        problem: rp.ReplicaError = rp.NoLeader("no voter could be reached")
+        last_error: rp.ReplicaError = rp.NoLeader("no voter could be reached")
         for pause_s in chain((0.0,), pauses):
             if self._clock() + pause_s >= deadline:
                 break
             await asyncio.sleep(pause_s)
             for voter in voters():
-                left_s = deadline - self._clock()
-                if left_s <= 0:
+                remaining_s = deadline - self._clock()
+                if remaining_s <= 0:
                     break
                 try:
-                    return await ask(voter, left_s)
+                    return await ask(voter, remaining_s)
                 except passing as error:
-                    problem = error
-        raise problem
+                    last_error = error
+        raise last_error
 
     async def _post(
         self,
@@ -203,11 +214,11 @@ class VoterConnection:
         media_type: str = MSGPACK,
         **request: Any,
     ) -> T:
-        """What a voter answers. Raises ReplicaError, and Refused for a heartbeat."""
+        """POST to a voter and return the decoded response. Raises ReplicaError, or Refused for a rejected heartbeat."""
         headers = {"content-type": media_type, "accept-encoding": "identity"}
-        # It goes with the token of the request that is being served, if any, else with this node's own.
-        if caller := rp.on_behalf.get():
-            headers["authorization"] = caller
+        # Forward the token of the request being served, if any. Otherwise the node's own token is used.
+        if caller_authorization := rp.on_behalf.get():
+            headers["authorization"] = caller_authorization
         try:
             async with (
                 answered_within(within_s),
@@ -216,75 +227,75 @@ class VoterConnection:
                     self._urls[voter] + path,
                     content=body,
                     headers=httpx.Headers(headers, encoding="latin-1"),
-                    # That it could not connect has to be known before the time is over.
+                    # A connection failure must be detected before the overall timeout expires.
                     timeout=httpx.Timeout(within_s, connect=min(CONNECT_S, within_s / 2)),
                     **request,
                 ) as response,
             ):
-                said = await read_answer(response)
+                response_body = await read_answer(response)
         except NOT_SENT as error:
             self._missed_s[voter] = self._clock()
-            raise rp.NoLeader(f"voter {voter} does not answer ({describe_error(error)})") from error
+            raise rp.NoLeader(f"voter {voter} is unreachable ({describe_error(error)})") from error
         except httpx.HTTPError as error:
             raise rp.OutcomeUnknown(
-                f"voter {voter} took the request and did not answer ({describe_error(error)})"
+                f"the request was sent to voter {voter}, but no response was received ({describe_error(error)})"
             ) from error
         self._missed_s.pop(voter, None)
         if response.status_code != httpx.codes.OK:
-            problem = read_problem(said)
+            problem = read_problem(response_body)
             if path == HEARTBEAT and problem.code in tuple(Code):
                 raise Refused(Code(problem.code), problem.detail)
             raise _replica_error(voter, response.status_code, problem)
         try:
-            return decode(said)
+            return decode(response_body)
         except UNDECODABLE as error:
-            raise rp.OutcomeUnknown(f"voter {voter} sent an answer that cannot be read: {error}") from error
+            raise rp.OutcomeUnknown(f"cannot decode the response from voter {voter}: {error}") from error
 
 
 @asynccontextmanager
 async def answered_within(seconds: float) -> AsyncIterator[None]:
-    """Raises ReadTimeout when the time is over: httpx alone bounds only the time between two parts of an answer."""
+    """Raise ReadTimeout if the block takes longer than `seconds`. httpx limits only the time between two reads."""
     try:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError as error:
-        raise httpx.ReadTimeout(f"its answer took over {seconds:g} s") from error
+        raise httpx.ReadTimeout(f"the response took more than {seconds:g} s") from error
 
 
 async def read_answer(response: httpx.Response) -> bytes:
-    """The body of an answer. Raises HTTPError, also when it has no end."""
+    """Read a response body. Raises HTTPError if reading fails or the body exceeds `MAX_ANSWER_BYTES`."""
     body = bytearray()
     async for chunk in response.aiter_raw():
         body += chunk
         if len(body) > MAX_ANSWER_BYTES:
-            raise httpx.ReadError(f"its answer is over {MAX_ANSWER_BYTES} bytes")
+            raise httpx.ReadError(f"the response exceeds {MAX_ANSWER_BYTES} bytes")
     return bytes(body)
 
 
 def describe_refusal(voter: str, status: int, problem: ProblemDocument) -> str:
-    """What a voter that refused has said, and what to do about it where that is known."""
-    said = f"voter {voter} answered {status}: {problem.detail or problem.code or 'no reason given'}"
+    """Describe an error response from a voter, and add the remedy if it is known."""
+    message = f"voter {voter} returned HTTP {status}: {problem.detail or problem.code or 'no reason given'}"
     if status == httpx.codes.UNAUTHORIZED:
-        return f"{said}; start this node with --auth-token-file or --join-token-file"
+        return f"{message}; start this node with --auth-token-file or --join-token-file"
     if not problem.code:
-        return f"{said}; it does not look like a node of the cluster, is its address right?"
-    return said
+        return f"{message}; the response does not appear to come from a cluster node, so check the voter's address"
+    return message
 
 
 def _replica_error(voter: str, status: int, problem: ProblemDocument) -> rp.ReplicaError:
-    said = describe_refusal(voter, status, problem)
+    message = describe_refusal(voter, status, problem)
     kind = TABLE.get(problem.code)
     if status in (404, 405) or (kind is not None and kind.ask_another):
-        return rp.NoLeader(said)
+        return rp.NoLeader(message)
     match problem.code:
         case "busy":
-            return rp.Busy(said)
+            return rp.Busy(message)
         case "too_large":
             return rp.TooLarge(problem.detail)
         case "invalid":
-            return rp.ReadOnly(f"{said}; the voters run another release")
+            return rp.ReadOnly(f"{message}; the voters run a different release")
         case "unauthorized" | "token_over" | "forbidden":
-            return rp.ReadOnly(f"{said}; give this node a token that is good for it")
+            return rp.ReadOnly(f"{message}; configure this node with a token that is authorized for the request")
         case "other_site":
-            return rp.ReadOnly(said)
-    return rp.OutcomeUnknown(said)
+            return rp.ReadOnly(message)
+    return rp.OutcomeUnknown(message)

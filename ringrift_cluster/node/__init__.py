@@ -1,1 +1,1 @@
-"""One node: `process` runs a `node` for each role it has, until `lifecycle` says why it ends."""
+"""The node process: `process` runs a `node.Node` for each successive role, and `lifecycle` manages shutdown."""

@@ -1,7 +1,7 @@
-"""Waits for the address that a node listens on, which after a reboot may appear later than the node starts.
+"""Waits for the node's bind address, which may not exist yet when the node starts after a reboot.
 
-A user's systemd cannot wait for the network, and VPN addresses and DNS names appear later still. An address counts as
-late, and not as wrong, if the node has listened on it before.
+A systemd user unit cannot wait for the network, and VPN addresses and DNS names become available even later. If the
+node has listened on an address before, a missing address is treated as delayed rather than misconfigured.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ringrift_cluster.node.lifecycle import NodeShutdown, on_hangup, watch_paren
 
 log = logging.getLogger("ringrift.node")
 
-#: The file in the data directory with the last value of `bind` that worked; empty if none has.
+#: File in the data directory that stores the last working value of `bind`. It is empty if none has worked.
 LAST_BIND_FILE = "last-bind"
 RETRY_S = 1.0
 #: The reason for the wait is logged again after this many attempts.
@@ -27,12 +27,15 @@ LOG_EVERY = 60
 
 
 def is_missing_address(error: BaseException | None) -> bool:
-    """Return whether an error says that this machine does not have an address, or cannot resolve a name."""
+    """Return whether the error means that an address is not assigned to this machine, or a name does not resolve."""
     return isinstance(error, socket.gaierror) or (isinstance(error, OSError) and error.errno == errno.EADDRNOTAVAIL)
 
 
 def has_listened(config: NodeConfig, *, has_run: bool) -> bool:
-    """Return whether the node has listened on its `bind` before. `has_run`: it has used the data directory."""
+    """Return whether the node has listened on its `bind` address before.
+
+    `has_run` is true if a node has used the data directory before.
+    """
     try:
         return (config.data_dir / LAST_BIND_FILE).read_bytes() == config.bind.encode(errors="replace")
     except OSError:
@@ -41,23 +44,23 @@ def has_listened(config: NodeConfig, *, has_run: bool) -> bool:
 
 
 def record_bind(config: NodeConfig, *, worked: bool) -> None:
-    """Record the result of an attempt to listen. A failure does not replace an address that worked."""
+    """Record the result of an attempt to listen. A failure does not overwrite the last working address."""
     path = config.data_dir / LAST_BIND_FILE
-    # A disk that cannot be written is reported by the parts of the node that depend on it.
+    # An unwritable disk is reported by the components that depend on it.
     with contextlib.suppress(OSError):
         if not worked:
             path.touch(0o600)
         elif not has_listened(config, has_run=False):
-            draft = path.with_suffix(".new")
-            draft.touch(0o600)
-            draft.write_bytes(config.bind.encode(errors="replace"))
-            draft.replace(path)
+            temporary_path = path.with_suffix(".new")
+            temporary_path.touch(0o600)
+            temporary_path.write_bytes(config.bind.encode(errors="replace"))
+            temporary_path.replace(path)
 
 
 async def wait_for_address(config: NodeConfig, reason: str, *, all_addresses: bool) -> bool:
-    """Wait until the node can listen on its `bind`; return False if it was told to stop first.
+    """Wait until the node can listen on its `bind` address. Return False if a shutdown is requested first.
 
-    `all_addresses`: every address of the name is needed, as for the Raft listener.
+    If `all_addresses` is true, wait for every address that the name resolves to, as the Raft listener requires.
     """
     message = (
         f"{reason}. The node has listened on {config.bind} before, so it waits for that address; if the address has "

@@ -1,10 +1,10 @@
-"""The API token with which this node authenticates at other nodes; it allows what an agent does and no more.
+"""Manages the API token with which this node authenticates to other nodes. The token has only agent permissions.
 
-    the configured token      used until the node has a token of its own
-    `node:ID` in the log      created at each start of a node that has the configured token
-    <data-dir>/node-token     received once in exchange for a join token
+    the configured token      used until the node has its own token
+    `node:ID` in the state    created each time a node with a configured token starts
+    <data-dir>/node-token     obtained once in exchange for a join token
 
-Tokens are sent to voters only. Other nodes, from which files are fetched, get a proof (see `authorizer`).
+Tokens are sent only to voters. Artifact requests to other nodes carry a proof of the token instead (see `authorizer`).
 """
 
 from __future__ import annotations
@@ -38,23 +38,24 @@ from statemachine.types import Scope
 
 log = logging.getLogger("ringrift.credentials")
 
-#: how often a node checks that its token is still valid
+#: Interval at which a node checks that its token is still valid.
 CHECK_S = 15.0
 RETRY_S = 0.5
 JOIN_TIMEOUT_S = 5.0
-#: between rounds over all voters, the first pause and the longest
+#: Initial and maximum delay before retrying the join request on all voters.
 JOIN_PAUSE_S, LONGEST_PAUSE_S = 2.0, 15.0
 
 
-class JoinRefused(Exception):  # noqa: N818 - an answer
-    """The cluster does not let this node in; the text says why."""
+class JoinRefused(Exception):  # noqa: N818 - an expected outcome
+    """The cluster rejected this node's request to join. The message gives the reason."""
 
 
 class NodeAuth(httpx.Auth):
-    """Adds this node's authorization to its requests. `voters` are the base URLs to which tokens are sent.
+    """Adds this node's credentials to outgoing requests. Tokens are sent only to the base URLs in `voters`.
 
-    With `requires_tls` no token is sent in plain text, not even a caller's, since nodes state their own addresses.
-    `may_borrow` says whether the node may go on when its configured token is one that was made for somebody.
+    If `requires_tls` is true, no token is ever sent unencrypted, not even a forwarded one, because nodes report their
+    own addresses. `may_borrow` decides whether the node may continue if its configured token is a named token rather
+    than the root token.
     """
 
     def __init__(
@@ -74,22 +75,22 @@ class NodeAuth(httpx.Auth):
         self._own = own
         self._fresh = fresh_secret()
         self._voters = self._origins(voters)
-        #: the name of the configured token, when it is one that was made for somebody and not the cluster's root token
+        #: The name of the configured token if it is a named token. Empty if it is the cluster's root token.
         self.owner = ""
 
     @property
     def joined(self) -> bool:
-        """Whether the node has no configured token, only one that it got for a join token."""
+        """Whether the node has only the token that it obtained with a join token, and no configured token."""
         return self._root is None and self._own is not None
 
     def take(self, own: str) -> None:
-        """Use this token from now on."""
+        """Use `own` as the node's token for all later requests."""
         self._own = own
 
     def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
         if self._requires_tls and (self._own or self._root):
-            # A node may still be known by its old address. Without a token it would refuse the request anyway, and
-            # while a cluster moves to TLS it accepts both.
+            # The target node may still be listed with an http URL. Switching to https is safe: the node would reject a
+            # request without a token anyway, and it accepts both schemes during a migration to TLS.
             request.url = request.url.copy_with(scheme="https")
         if self._requires_tls and request.url.scheme != "https":
             request.headers.pop("authorization", None)
@@ -105,33 +106,36 @@ class NodeAuth(httpx.Auth):
         return frozenset(_origin(httpx.URL(url), tls=self._requires_tls) for url in urls)
 
     async def keep(self, replica: Replica) -> None:
-        """Keep this node's token valid and its list of voters up to date, for ever."""
+        """Keep this node's token valid and its list of voters up to date, until cancelled."""
         while True:
             valid = await self._ensure_token(replica)
             await asyncio.sleep(CHECK_S if valid else RETRY_S)
 
     async def _ensure_token(self, replica: Replica) -> bool:
-        """Create this node's token in the log unless it is there; whether it is. A joined node has one already."""
+        """Return whether this node's token is valid, and propose a new one if it is not.
+
+        A node that joined with a join token already has a token.
+        """
         state = replica.live_state()
         if state is None or not replica.status().ready:
             return False
         self._voters |= self._origins(urls_in_log(state).values())
         if self._root is None:
             return True
-        made = state.index.tokens.get(hash_of(self._root))
-        self.owner = made.name if made is not None else ""
+        named_token = state.index.tokens.get(hash_of(self._root))
+        self.owner = named_token.name if named_token is not None else ""
         if self.owner and not self._may_borrow(self.owner):
             return False
-        row = state.tokens.get(node_token_name(self._node_id))
-        if row is not None and row.sha256 == hash_of(self._fresh):
-            if not row.ended:
+        node_token = state.tokens.get(node_token_name(self._node_id))
+        if node_token is not None and node_token.sha256 == hash_of(self._fresh):
+            if not node_token.ended:
                 self._own = self._fresh
                 return True
-            # It was revoked or expired. This node has the configured token, so it may create another.
+            # The token was revoked or has expired. The configured token authorizes this node to create a new one.
             self._own, self._fresh = None, fresh_secret()
         commands: list[CreateToken | RevokeToken] = []
-        if row is not None and not row.ended:
-            commands.append(RevokeToken(row.name, "its node was started anew"))
+        if node_token is not None and not node_token.ended:
+            commands.append(RevokeToken(node_token.name, "its node was started anew"))
         name = node_token_name(self._node_id)
         commands.append(CreateToken(name, Scope.NODE, hash_of(self._fresh), self._node_id))
         try:
@@ -146,12 +150,12 @@ class NodeAuth(httpx.Auth):
 
 
 def _origin(url: httpx.URL, *, tls: bool = False) -> tuple[str, str, int]:
-    """Scheme, host and port; with `tls` those of the same place under TLS."""
+    """Return the URL's scheme, host and port. If `tls` is true, the scheme is always https."""
     return "https" if tls else url.scheme, url.host, url.port or (443 if url.scheme == "https" else 80)
 
 
 def read_own_token(data_dir: Path) -> str | None:
-    """The token that this node got for a join token. Raises OSError."""
+    """Return the token that this node obtained with a join token, or None. Raises OSError."""
     try:
         return (data_dir / FILE).read_text(encoding="ascii").strip() or None
     except FileNotFoundError:
@@ -164,73 +168,74 @@ async def join_cluster(
     node_id: str,
     token: str,
     data_dir: Path,
-    leaving: Callable[[], bool],
+    is_shutting_down: Callable[[], bool],
     waits: Callable[[str], None] = lambda reason: None,
 ) -> str | None:
-    """Exchange a join token for this node's own, which is stored in the data directory; None when the node shuts down.
+    """Exchange a join token for this node's own token, store it in the data directory, and return it.
 
-    Voters that cannot answer are asked again for ever; `waits` gets the reasons. Raises JoinRefused, OSError.
+    Unavailable voters are retried indefinitely, and `waits` is called with the reason for each failure. Return None if
+    the node shuts down first. Raises JoinRefused and OSError.
     """
-    draft = data_dir / f"{FILE}.draft"
-    # The secret is on disk before it is sent, so that a repeat after a crash is the same request.
-    secret = _read_or_create(draft)
+    pending_path = data_dir / f"{FILE}.draft"
+    # Write the secret to disk before sending its hash, so that a retry after a crash sends the same request.
+    secret = _read_or_create(pending_path)
     body = msgspec.json.encode(Joining(node_id, hash_of(secret)))
     headers = httpx.Headers({"authorization": f"Bearer {token}", "content-type": "application/json"}, encoding="utf-8")
     pauses = Backoff(JOIN_PAUSE_S, LONGEST_PAUSE_S).pauses(random.Random())
-    told: set[str] = set()
+    logged_reasons: set[str] = set()
 
-    def tell(voter: str, reason: str, sentence: str) -> None:
-        """Log each reason once, although each voter may have it, and for ever."""
-        if reason not in told:
-            told.add(reason)
-            log.info("event=join_waits voter=%s reason=%s", voter, sentence)
-        waits(sentence)
+    def report_failure(voter: str, reason: str, message: str) -> None:
+        """Pass a failure to `waits`. Log each distinct reason once, because it recurs for every voter and retry."""
+        if reason not in logged_reasons:
+            logged_reasons.add(reason)
+            log.info("event=join_waits voter=%s reason=%s", voter, message)
+        waits(message)
 
-    while not leaving():
+    while not is_shutting_down():
         refusals: list[str] = []
         for voter, url in voters.items():
             try:
-                answer = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
+                response = await http.post(f"{url}/tokens/join", content=body, headers=headers, timeout=JOIN_TIMEOUT_S)
             except httpx.HTTPError as error:
-                tell(voter, text_of(error), f"voter {voter} does not answer ({describe_error(error)})")
+                report_failure(voter, text_of(error), f"voter {voter} is unreachable ({describe_error(error)})")
                 continue
-            problem = problem_of(answer.status_code, answer.content)
-            is_final = answer.status_code in (400, 403, 409) or problem.code == "token_over"
-            # An earlier request may have been applied and its answer lost, and the join token have expired since.
-            if answer.status_code == 200 or (is_final and await _is_valid_token(http, url, secret)):
-                draft.rename(data_dir / FILE)
+            problem = problem_of(response.status_code, response.content)
+            is_final = response.status_code in (400, 403, 409) or problem.code == "token_over"
+            # An earlier request may have succeeded with its response lost, and the join token may have expired since.
+            if response.status_code == 200 or (is_final and await _is_valid_token(http, url, secret)):
+                pending_path.rename(data_dir / FILE)
                 log.info("event=joined_with_token voter=%s", voter)
                 return secret
-            tell(voter, problem.code, describe_refusal(voter, answer.status_code, problem))
+            report_failure(voter, problem.code, describe_refusal(voter, response.status_code, problem))
             if is_final:
-                draft.unlink()
-                raise JoinRefused(f"voter {voter} does not let {node_id} in: {problem.detail}")
-            if answer.status_code == 401:
+                pending_path.unlink()
+                raise JoinRefused(f"voter {voter} rejected the join request of {node_id}: {problem.detail}")
+            if response.status_code == 401:
                 refusals.append(problem.detail)
         if len(refusals) == len(voters):
-            # A single voter may not have applied a new token yet.
+            # Fail only if all voters reject the token, because a single voter may not have applied a new token yet.
             raise JoinRefused(
-                f"no voter lets {node_id} in: {refusals[0]}; `ringrift-node token create NAME --scope join` makes"
-                " a join token"
+                f"all voters rejected the join request of {node_id}: {refusals[0]}; create a join token with"
+                " `ringrift-node token create NAME --scope join`"
             )
         await asyncio.sleep(next(pauses))
     return None
 
 
 async def _is_valid_token(http: httpx.AsyncClient, url: str, secret: str) -> bool:
-    """Whether a voter accepts the secret as a token."""
+    """Return whether the voter at `url` accepts `secret` as a token."""
     try:
-        answer = await http.get(f"{url}/peers", headers={"authorization": f"Bearer {secret}"}, timeout=JOIN_TIMEOUT_S)
+        response = await http.get(f"{url}/peers", headers={"authorization": f"Bearer {secret}"}, timeout=JOIN_TIMEOUT_S)
     except httpx.HTTPError:
         return False
-    return answer.status_code == httpx.codes.OK
+    return response.status_code == httpx.codes.OK
 
 
 def _read_or_create(path: Path) -> str:
-    """The secret in the file, or a new one written to it with mode 600. Raises OSError."""
+    """Return the secret in the file, or generate one and write it with mode 600. Raises OSError."""
     try:
-        if found := path.read_text(encoding="ascii").strip():
-            return found
+        if existing := path.read_text(encoding="ascii").strip():
+            return existing
     except FileNotFoundError:
         pass
     secret = fresh_secret()

@@ -1,4 +1,4 @@
-"""The wait of a node whose disk cannot be used now: it answers why, and ends once the disk can be used again."""
+"""Waits until a node's disk is usable again, and responds to HTTP requests with the reason in the meantime."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from ringrift_cluster.security.tls import Tls
 
 log = logging.getLogger("ringrift.node")
 
-#: how often the disk is looked at
+#: Interval between checks of the disk.
 LOOK_S = 2.0
-#: a node that waits needs few file handles, so only another start shows whether there are enough
+#: Restart delay after running out of file descriptors. A waiting node uses few, so only a restart tests the limit.
 HANDLES_S = 30.0
-#: a node that begins with less would soon stand still again
+#: Free space required for a restart. With less, the node would soon stall again.
 ROOM_BYTES = 16 << 20
 
 
 async def wait_for_disk(config: NodeConfig, listener: socket.socket, sentence: str, trouble: DiskTrouble) -> bool:
-    """Wait until a node may begin again; false when it was told to end meanwhile. Raises TlsError.
+    """Wait until the node can restart. Return False if a shutdown is requested first. Raises TlsError.
 
-    `sentence` says what could not be done. Nothing of the node is open, so its files can be looked at.
+    `sentence` describes the operation that failed. The node has no files open while it waits, so they can be inspected.
     """
-    said = f"{sentence}; the node waits, and goes on by itself once that is over and {ROOM_BYTES >> 20} MiB are free"
-    log.error("event=disk_waits detail=%s", said)
-    sys.stderr.write(f"ringrift-node: {said}\n")
+    message = f"{sentence}; the node will resume automatically once this is fixed and {ROOM_BYTES >> 20} MiB are free"
+    log.error("event=disk_waits detail=%s", message)
+    sys.stderr.write(f"ringrift-node: {message}\n")
     shutdown = NodeShutdown(stop_jobs=False)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -42,14 +42,14 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, sentence: s
     tls = Tls(config.tls).http_server if config.tls is not None and not config.tls_transition else None
     parent = asyncio.create_task(watch_parent(shutdown, config.exit_with_parent), name="parent")
     with on_hangup(lambda: None):
-        async with answer_while_waiting(listener, tls, config.node_id, lambda: said):
+        async with answer_while_waiting(listener, tls, config.node_id, lambda: message):
             while not shutdown.begun():
                 try:
                     async with asyncio.timeout(HANDLES_S if trouble.number == errno.EMFILE else LOOK_S):
                         await shutdown.wait()
                 except TimeoutError:
                     if await asyncio.to_thread(_is_usable, trouble):
-                        log.warning("event=disk_waits detail=%s", "the disk can be used again")
+                        log.warning("event=disk_waits detail=%s", "the disk is usable again")
                         shutdown.begin(ShutdownOrder("disk_usable", stop_jobs=False, restart=True))
     parent.cancel()
     return shutdown.restarts

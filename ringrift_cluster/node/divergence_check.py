@@ -1,8 +1,9 @@
-"""Compares the digests of the voters: one whose history differs from the majority's must stop.
+"""Compares the voters' state digests and stops a voter whose history differs from the majority's.
 
-At intervals each voter asks the others, as a follower would, for what follows its own position. One that has the same
-entry with another digest refuses. A single refusal says only that one of the two is wrong, and the other one finds out
-by itself. When a majority refuses, this voter is wrong.
+Each voter periodically requests the entries after its own position from the other voters, as a follower would. A voter
+that has a different digest for that position rejects the request. A single rejection does not show which of the two
+voters has diverged, and the other voter runs the same check. If a majority rejects the request, this voter has
+diverged.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from ringrift_cluster.replication.protocol import FeedSource
 log = logging.getLogger("ringrift.agreement")
 
 EVERY_S = 15.0
-#: how far back the newest entry is looked for: elections leave gaps in the feed
+#: Number of log indexes to search back for the newest entry, because elections leave gaps in the replication stream.
 LOOK_BACK = 64
 TIMEOUT_S = 3.0
 
 
 class DivergenceCheck:
-    """Compares this voter's digest with the others' and calls `diverged` with a sentence when it is wrong."""
+    """Compares this voter's digest with those of the other voters, and calls `diverged` with a message if outvoted."""
 
     def __init__(
         self,
@@ -46,36 +47,36 @@ class DivergenceCheck:
             await self.compare()
 
     async def compare(self) -> None:
-        """One round; voters that do not answer, or are not that far, do not count."""
+        """Compare digests once. Voters that do not respond, or have not reached the entry yet, are ignored."""
         status = self._own.status()
         newest = self._own.feed_since(max(status.applied - LOOK_BACK, 0))
-        others = self._others()
-        if not newest or not others:
+        other_voters = self._others()
+        if not newest or not other_voters:
             return
         entry = newest[-1]
-        answers = await asyncio.gather(
-            *(self._refuses(url, status.cluster_id, entry.index, entry.chain) for url in others.values())
+        mismatches = await asyncio.gather(
+            *(self._refuses(url, status.cluster_id, entry.index, entry.chain) for url in other_voters.values())
         )
-        refused = [name for name, no in zip(others, answers, strict=True) if no]
-        if refused:
-            log.error("event=digest_differs index=%d from=%s", entry.index, ",".join(refused))
-        if is_outvoted(len(refused), len(others) + 1):
+        disagreeing = [name for name, differs in zip(other_voters, mismatches, strict=True) if differs]
+        if disagreeing:
+            log.error("event=digest_differs index=%d from=%s", entry.index, ",".join(disagreeing))
+        if is_outvoted(len(disagreeing), len(other_voters) + 1):
             self._diverged(
-                f"the state of {status.node_id} at entry {entry.index} is not the one that "
-                f"{' and '.join(refused)} have; "
-                "its history cannot be trusted: run `ringrift-node voters remove` with its name, move its raft "
-                "directory away (keep it for analysis), start it again and run `ringrift-node voters add`"
+                f"the state of {status.node_id} at log entry {entry.index} differs from that of "
+                f"{' and '.join(disagreeing)}, so its history cannot be trusted; "
+                "run `ringrift-node voters remove` with its node ID, move its raft directory elsewhere "
+                "(keep it for analysis), restart the node and run `ringrift-node voters add`"
             )
 
     async def _refuses(self, url: str, cluster: str, index: int, chain: bytes) -> bool:
         query: dict[str, str | int] = {"cluster": cluster, "after": index, "chain": chain.hex()}
         try:
-            answer = await self._http.get(url + protocol.ENTRIES, params=query, timeout=TIMEOUT_S)
+            response = await self._http.get(url + protocol.ENTRIES, params=query, timeout=TIMEOUT_S)
         except httpx.HTTPError:
             return False
-        return answer.status_code == 409 and read_problem(answer.content).code == protocol.OTHER_HISTORY
+        return response.status_code == 409 and read_problem(response.content).code == protocol.OTHER_HISTORY
 
 
 def is_outvoted(refused: int, voters: int) -> bool:
-    """Whether so many refusals mean that this voter has diverged."""
+    """Return whether the `refused` voters that disagree are a majority, which means that this voter has diverged."""
     return refused > voters // 2

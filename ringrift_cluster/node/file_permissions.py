@@ -1,4 +1,4 @@
-"""Keeps the files in a node's data directory private to its user, whatever the mode of the directory."""
+"""Restricts the files in a node's data directory to the node's user, regardless of the directory's own mode."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from ringrift_cluster.config.members import OWN_TOKEN_FILE
 
 log = logging.getLogger("ringrift.node")
 
-#: made before anybody writes into them; `raft` makes its own
+#: Subdirectories that are created before any component writes to them. The `raft` package creates its own.
 FOLDERS = ("artifacts", "checkpoints", "feed", "hosts", "jobs", "projects", "shown", "trials")
-#: everything in the data directory that may hold a secret, a log or somebody's data
+#: Patterns for everything in the data directory that may contain secrets, logs or user data.
 PRIVATE = (*FOLDERS, "raft", "raft.*", "ledger.sqlite*", "history.sqlite*", f"{OWN_TOKEN_FILE}*")
 
 
 def make_private(data_dir: Path) -> None:
-    """Create missing directories with mode 700 and remove the access of others to what exists. Raises OSError.
+    """Create missing subdirectories with mode 700, and remove group and other permissions from existing private paths.
 
-    The data directory itself is left as it is, since it may hold other things too.
+    The mode of the data directory itself is not changed, because it may also contain unrelated files. Raises OSError.
     """
     for name in FOLDERS:
         (data_dir / name).mkdir(mode=0o700, exist_ok=True)
@@ -33,9 +33,12 @@ def make_private(data_dir: Path) -> None:
                 "event=data_open path=%s mode=%s detail=%s",
                 path,
                 f"{mode:o}",
-                f"others on this machine may read it, and its mode cannot be changed ({error.strerror})",
+                f"other users may be able to read this path, and its mode cannot be changed ({error.strerror})",
             )
         else:
             log.warning(
-                "event=data_closed path=%s mode=%s detail=%s", path, f"{mode:o}", "others on this machine could read it"
+                "event=data_closed path=%s mode=%s detail=%s",
+                path,
+                f"{mode:o}",
+                "removed other users' access to this path",
             )

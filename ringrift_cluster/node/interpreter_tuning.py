@@ -1,4 +1,4 @@
-"""Settings of the process of a node: thread switching, msgspec types, garbage collection, reads from sockets."""
+"""Tunes the node's Python process: thread switching, msgspec types, garbage collection and socket reads."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from collections.abc import Iterator
 import httpcore
 import msgspec
 
-#: How long a thread may hold the interpreter while another waits. The consensus thread releases it at each system call,
-#: so with Python's default of 5 ms a turn of a busy voter took a dozen times that.
+#: How long a thread may hold the GIL while another thread waits. The consensus thread releases the GIL at each system
+#: call, so with Python's default of 5 ms, one iteration on a busy voter took about 12 times that interval.
 SWITCH_S = 0.0005
-#: New objects after which young garbage is collected. Cycles are rare here, and with Python's default of 700 the
-#: collections took 5 % of the time of a command.
+#: Number of allocations that triggers a young-generation collection. Reference cycles are rare in the node, and with
+#: Python's default of 700, garbage collection took 5 % of the time spent on each command.
 YOUNG = 10_000
-#: What a download reads in each turn of the event loop. Four times httpcore's default saves a third of the CPU time.
+#: Bytes that a download reads per event loop iteration. Four times httpcore's default saves a third of the CPU time.
 READ_BYTES = 256 * 1024
-#: The buffer that asyncio keeps for each TLS connection, idle ones too. Its default of 256 KiB would be 2 GiB for all
-#: connections that the HTTP port accepts; a TLS record has 16 KiB.
+#: Size of asyncio's buffer for each TLS connection, including idle ones. The default of 256 KiB would total 2 GiB at
+#: the HTTP connection limit. A TLS record is at most 16 KiB.
 TLS_BUFFER_BYTES = 32 * 1024
 
 
 def tune() -> None:
-    """To be called once, when everything is imported."""
+    """Apply the tuning. Call this once, after all modules have been imported."""
     sys.setswitchinterval(SWITCH_S)
     prepare_decoders()
     gc.set_threshold(YOUNG, *gc.get_threshold()[1:])
@@ -34,28 +34,28 @@ def tune() -> None:
 
 
 def prepare_decoders() -> list[type[msgspec.Struct]]:
-    """Have msgspec prepare every Struct before there are threads; returns them.
+    """Initialize msgspec's type information for every Struct before any thread starts, and return those types.
 
-    It prepares a type at its first use, and crashes the process (0.22, null pointer) when a second thread decodes the
-    type meanwhile.
+    msgspec initializes a type on first use. Version 0.22 crashes with a null pointer if a second thread decodes the
+    same type during that initialization.
     """
-    known = []
-    for kind in _subclasses(msgspec.Struct):
+    prepared = []
+    for struct_type in _subclasses(msgspec.Struct):
         try:
-            msgspec.json.Decoder(kind)
-        except TypeError:  # a generic base, or one that is never decoded
+            msgspec.json.Decoder(struct_type)
+        except TypeError:  # A generic base class, or a type that is never decoded.
             continue
-        known.append(kind)
-    return known
+        prepared.append(struct_type)
+    return prepared
 
 
 def _subclasses(base: type[msgspec.Struct]) -> Iterator[type[msgspec.Struct]]:
-    for kind in base.__subclasses__():
-        yield kind
-        yield from _subclasses(kind)
+    for subclass in base.__subclasses__():
+        yield subclass
+        yield from _subclasses(subclass)
 
 
 def freeze_objects() -> None:
-    """Exclude what exists now from garbage collection: modules, or the rows of a loaded state."""
+    """Exclude all existing objects, such as modules and the loaded cluster state, from garbage collection."""
     gc.collect()
     gc.freeze()

@@ -1,4 +1,4 @@
-"""Leadership of a voter: each election is recorded in the log, and leadership is handed over before the voter stops."""
+"""Records each election that a voter wins in the Raft log, and transfers leadership before the voter stops."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ CHECK_S = 0.25
 
 
 class Leadership(Loop):
-    """The part of a voter that sees to its leadership."""
+    """The component of a voter that records elections and transfers leadership at shutdown."""
 
     def __init__(self, replica: RaftReplica, shutdown: NodeShutdown, within_s: float) -> None:
-        """Handing over may take `within_s`."""
+        """Create the component. `within_s` is the timeout of the leadership transfer."""
         super().__init__("leadership", partial(record_elections, replica))
         self._replica = replica
         self._shutdown = shutdown
@@ -37,28 +37,30 @@ class Leadership(Loop):
             return
         try:
             async with asyncio.timeout(self._within_s):
-                new = await self._replica.transfer_leadership()
-            node_log.info("event=leadership_handed_over to=%s", new)
+                new_leader = await self._replica.transfer_leadership()
+            node_log.info("event=leadership_handed_over to=%s", new_leader)
         except (ReplicaError, TimeoutError) as error:
             node_log.warning("event=leadership_not_handed_over reason=%s", error)
 
 
 async def record_elections(replica: Replica) -> None:
-    """Record each term in which this voter leads, until cancelled: the events of every node tell who led when."""
-    recorded = refused = 0
+    """Record each term in which this voter is the leader, so that the event history lists all leaders. Runs until
+    cancelled.
+    """
+    recorded_term = failed_term = 0
     while True:
         status = replica.status()
-        if status.role == "leader" and status.ready and status.term != recorded:
+        if status.role == "leader" and status.ready and status.term != recorded_term:
             # This command exists at every feature level.
-            act = RecordAct(by=status.node_id, act=ELECTED, target=str(status.term))
+            command = RecordAct(by=status.node_id, act=ELECTED, target=str(status.term))
             try:
-                await replica.propose([encode_command(act)])
-                recorded = status.term
+                await replica.propose([encode_command(command)])
+                recorded_term = status.term
             except OutcomeUnknown:
-                recorded = status.term
+                recorded_term = status.term
             except ReplicaError as error:
-                # Tried again and again, for hours while the disk of a leader is full.
-                if refused != status.term:
+                # Log only once per term, because the retries can continue for hours while the leader's disk is full.
+                if failed_term != status.term:
                     log.info("event=election_not_noted term=%d reason=%s", status.term, error)
-                refused = status.term
+                failed_term = status.term
         await asyncio.sleep(CHECK_S)

@@ -1,4 +1,4 @@
-"""Why and how a node ends: its reason, exit code and next role, and the checks that end a node nobody told to."""
+"""Node shutdown: its reason, exit code and next role, and the checks that trigger an unrequested shutdown."""
 
 from __future__ import annotations
 
@@ -25,32 +25,32 @@ from ringrift_cluster.replication.follower_replica import FollowerReplica
 log = logging.getLogger("ringrift.node")
 
 EXIT_SETUP = 2
-#: the replica stopped by itself (damaged file, divergence, failed disk): restarting alone does not mend it
+#: Exit code when the replica has halted (corrupt file, divergence or disk failure). A restart alone does not fix it.
 EXIT_HALTED = 70
-#: start it again: its voters are of another cluster now, or it could not restart itself since its disk hung
+#: Exit code that requests a restart: the voters now belong to another cluster, or a hung disk prevented a self-restart.
 EXIT_RESTART = 75
 
-#: how often each condition is checked
+#: Interval between checks of each shutdown condition.
 CHECK_S = 0.5
-#: how often a follower that is not ready checks whether its voter is itself
+#: Interval at which a follower that is not ready checks whether a voter address points to the follower itself.
 SELF_CHECK_S = 5.0
 
 
 class NodeShutdown:
-    """Why this node shuts down, its exit code, and the role in which it goes on, if any. The first reason counts."""
+    """Tracks a node's shutdown reason, exit code and next role, if any. Only the first reason is recorded."""
 
     def __init__(self, *, stop_jobs: bool) -> None:
-        """`stop_jobs`: whether a signal stops the jobs too."""
+        """Initialize the shutdown state. If `stop_jobs` is true, a termination signal also stops the jobs."""
         self._stop_jobs = stop_jobs
         self._begun = asyncio.Event()
         self._signalled = False
         self.order = ShutdownOrder(reason="", stop_jobs=stop_jobs)
         self.exit_code = 0
-        #: a thread hangs on the disk, and Python would wait for it for ever at exit
+        #: True if a thread is blocked on the disk, in which case Python would wait for it indefinitely at exit.
         self.is_stuck = False
-        #: whose programs run on without the node
+        #: Number of jobs that keep running after the node exits.
         self.jobs_left = 0
-        #: the node is composed again for this role once it has stopped
+        #: If set, the node starts again in this role after it has stopped.
         self.next_role: NodeRole | None = None
         self._disk_trouble: DiskTrouble | None = None
 
@@ -58,7 +58,7 @@ class NodeShutdown:
         return self._begun.is_set()
 
     async def wait(self) -> ShutdownOrder:
-        """Return when it has begun."""
+        """Wait until the shutdown starts, and return the shutdown request."""
         await self._begun.wait()
         return self.order
 
@@ -69,17 +69,17 @@ class NodeShutdown:
 
     @property
     def disk_trouble(self) -> DiskTrouble | None:
-        """What the node waits for before it begins anew, once it has stopped."""
+        """The disk error that must clear before the stopped node restarts, if any."""
         return self._disk_trouble if not self._signalled else None
 
     @property
     def code_when_stuck(self) -> int:
-        """The exit code when a thread hangs, so that the process can neither restart itself nor change its role.
+        """The exit code to use if a hung thread prevents the process from restarting itself or changing its role.
 
-        Its service manager has to start it again, and would not after code 0.
+        The service manager must then restart the process, which it would not do after exit code 0.
         """
-        begins_anew = self.restarts or self.next_role is not None or self.disk_trouble is not None
-        return self.exit_code or (EXIT_RESTART if begins_anew else 0)
+        needs_restart = self.restarts or self.next_role is not None or self.disk_trouble is not None
+        return self.exit_code or (EXIT_RESTART if needs_restart else 0)
 
     def begin(self, order: ShutdownOrder) -> None:
         if not self.begun():
@@ -87,7 +87,7 @@ class NodeShutdown:
             self._begun.set()
 
     def on_signal(self, number: int) -> None:
-        """The first signal begins an orderly shutdown, the second ends the process at once; shims keep the jobs."""
+        """Start a graceful shutdown on the first signal, and exit immediately on the second. Job shims keep running."""
         if self._signalled:
             log.error("event=node_cut_short signal=%d", number)
             os._exit(128 + number)
@@ -96,34 +96,34 @@ class NodeShutdown:
         self.begin(ShutdownOrder(signal.Signals(number).name, self._stop_jobs))
 
     def change_role(self, role: NodeRole, reason: str) -> None:
-        """Stop, to be composed again for another role."""
+        """Stop the node so that it starts again in another role."""
         if not self.begun():
             self.next_role = role
             self.begin(ShutdownOrder(reason, stop_jobs=False))
 
-    def halt(self, sentence: str, trouble: DiskTrouble | None = None) -> None:
-        """End because the replica stopped by itself; when the trouble of its disk may pass, only until it has."""
-        if trouble is None or not trouble.passes:
-            self.fail("replica_halted", sentence, EXIT_HALTED)
+    def halt(self, message: str, disk_error: DiskTrouble | None = None) -> None:
+        """Shut down because the replica has halted. After a transient disk error, restart when the error clears."""
+        if disk_error is None or not disk_error.passes:
+            self.fail("replica_halted", message, EXIT_HALTED)
         elif not self.begun():
-            self._disk_trouble = trouble
-            self.begin(ShutdownOrder(sentence, stop_jobs=False))
+            self._disk_trouble = disk_error
+            self.begin(ShutdownOrder(message, stop_jobs=False))
 
-    def fail(self, event: str, sentence: str, code: int) -> None:
-        """End because of a fault; the sentence goes to the log and to stderr."""
-        log.critical("event=%s detail=%s", event, sentence)
-        with contextlib.suppress(OSError):  # a terminal that is gone
-            sys.stderr.write(f"ringrift-node: {sentence}\n")
+    def fail(self, event: str, message: str, code: int) -> None:
+        """Shut down because of an error, and write the message to the node log and to stderr."""
+        log.critical("event=%s detail=%s", event, message)
+        with contextlib.suppress(OSError):  # The terminal may have been closed.
+            sys.stderr.write(f"ringrift-node: {message}\n")
         self.exit_code = self.exit_code or code
         self.begin(ShutdownOrder(event, stop_jobs=False))
 
 
 @contextmanager
-def on_hangup(call: Callable[[], None]) -> Iterator[None]:
-    """Have SIGHUP call something on the running loop, and do nothing afterwards: it never ends the process."""
+def on_hangup(callback: Callable[[], None]) -> Iterator[None]:
+    """Schedule a callback on the running event loop for each SIGHUP. After the block, SIGHUP is ignored."""
     loop = asyncio.get_running_loop()
-    # Not `loop.add_signal_handler`: that handler goes with the loop, and the signal would end the process again.
-    signal.signal(signal.SIGHUP, lambda *_: loop.call_soon_threadsafe(call))
+    # `loop.add_signal_handler` is unsuitable: its handler is removed with the loop, and SIGHUP would then be fatal.
+    signal.signal(signal.SIGHUP, lambda *_: loop.call_soon_threadsafe(callback))
     try:
         yield
     finally:
@@ -131,8 +131,8 @@ def on_hangup(call: Callable[[], None]) -> Iterator[None]:
 
 
 async def watch_parent(shutdown: NodeShutdown, parent: int) -> None:
-    """Shut down when the process that started this node is gone; return at once when `parent` is 0."""
-    # Its pid is a setting, since a parent that died while this process was still importing would go unnoticed.
+    """Shut down when the parent process exits. Return immediately if `parent` is 0."""
+    # The parent's PID is passed as a setting, because the parent may exit while this process is still importing.
     while parent:
         if os.getppid() != parent:
             shutdown.begin(ShutdownOrder("parent_gone", stop_jobs=True))
@@ -147,7 +147,10 @@ async def watch_follower(
     replica: FollowerReplica,
     agents_cluster: Callable[[], str],
 ) -> None:
-    """Check a follower or learner for ever. A voter needs none: it reports when it halts and keeps its cluster."""
+    """Run `check_follower` periodically on a follower or learner, until cancelled.
+
+    A voter does not need this check, because it reports a halt through a callback and never changes cluster.
+    """
     while True:
         check_follower(config, shutdown, learner_log, replica, agents_cluster())
         await asyncio.sleep(CHECK_S)
@@ -156,7 +159,7 @@ async def watch_follower(
 def check_follower(
     config: NodeConfig, shutdown: NodeShutdown, learner_log: LearnerLog, replica: FollowerReplica, agents_cluster: str
 ) -> None:
-    """Shut down when the replica halted, became a voter's, or follows another cluster than `agents_cluster`."""
+    """Shut down if the replica has halted, the node has become a voter, or the cluster is not `agents_cluster`."""
     status, node = replica.status(), config.node_id
     if shutdown.begun():
         return
@@ -166,14 +169,14 @@ def check_follower(
         shutdown.change_role(NodeRole.VOTER, f"{node} is a voter now")
     elif learner_log.is_lost(replica, time.monotonic()):
         shutdown.halt(
-            f"the cluster counts {node} as a voter, but its log is not in {config.data_dir}: mount or restore"
-            f" the data directory; if it is lost, run `ringrift-node voters remove {node}`, start it again and run"
-            f" `ringrift-node voters add {node}`"
+            f"{node} is a voter of the cluster, but its Raft log is missing from {config.data_dir}; mount or restore"
+            f" the data directory. If the log is lost, run `ringrift-node voters remove {node}`, restart the node and"
+            f" run `ringrift-node voters add {node}`"
         )
     elif agents_cluster and status.cluster_id not in ("", agents_cluster):
         shutdown.fail(
             "cluster_changed",
-            f"the voters now belong to cluster {status.cluster_id}, but the local jobs to {agents_cluster};"
+            f"the voters now belong to cluster {status.cluster_id}, but the local jobs belong to {agents_cluster};"
             f" restart {node} to join {status.cluster_id}",
             EXIT_RESTART,
         )
@@ -182,15 +185,18 @@ def check_follower(
 async def watch_for_itself(
     config: NodeConfig, shutdown: NodeShutdown, replica: FollowerReplica, http: httpx.AsyncClient
 ) -> None:
-    """Fail a follower whose voter is itself, listed under another name of this machine; return once it is ready."""
+    """Shut down a follower if a voter address points to the follower itself. Return once the follower is ready.
+
+    This happens when the voter list contains this machine under a different name.
+    """
     node = config.node_id
     while not replica.status().ready:
         for voter, url in voters_to_follow(config).items():
             if await node_answers(http, node, url):
                 shutdown.fail(
                     "follows_itself",
-                    f"--cluster has voter {voter} at {url}, which is this node, {node}, itself; give --node-id"
-                    f" {voter} and a new --data-dir to be that voter, or another --port to follow it",
+                    f"--cluster lists voter {voter} at {url}, but that is the address of this node, {node}; to run as"
+                    f" that voter, use --node-id {voter} and a new --data-dir; to follow it, use another --port",
                     EXIT_SETUP,
                 )
                 return
@@ -200,13 +206,15 @@ async def watch_for_itself(
 class LoopMonitor:
     """Detects a blocked event loop or consensus thread, for `/health`."""
 
-    #: a delay shows only when it covers the end of a sleep, so each sleep is a fraction of a check
+    #: Sleeps per check. A stall is detected only if it overlaps the end of a sleep, so the sleeps must be short.
     SLEEPS = 10
 
     def __init__(self, consensus_turns: Callable[[], int] | None) -> None:
-        """`consensus_turns` counts the turns of the consensus thread; None: this node has no such thread."""
+        """Create the monitor. `consensus_turns` returns the consensus thread's iteration count; None if there is no
+        thread.
+        """
         self._consensus_turns = consensus_turns
-        #: the longest time that the event loop was late
+        #: The longest event loop delay observed.
         self.stall_max_s = 0.0
         self._turned_s = time.monotonic()
         self._turns_seen = -1
@@ -224,14 +232,14 @@ class LoopMonitor:
                 self.stall_max_s = max(self.stall_max_s, time.monotonic() - slept_s - CHECK_S / self.SLEEPS)
 
     def ages(self) -> Mapping[str, float]:
-        """By loop: the seconds for which it has been blocked."""
+        """Return the number of seconds for which each loop has been blocked, keyed by loop name."""
         ages = {"http": max(time.monotonic() - self._turned_s - CHECK_S, 0.0)}
         if self._consensus_turns is not None:
             ages["consensus"] = max(time.monotonic() - self._turns_seen_s - 2 * CHECK_S, 0.0)
         return ages
 
     def metrics(self) -> Mapping[str, float]:
-        """For the metrics."""
+        """Return the longest event loop stall and the process's CPU time as metrics."""
         usage = resource.getrusage(resource.RUSAGE_SELF)
         return {
             "http_loop_stall_max_seconds": self.stall_max_s,

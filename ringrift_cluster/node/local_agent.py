@@ -40,35 +40,35 @@ from statemachine.types import Beat
 
 log = logging.getLogger("ringrift.executor")
 
-#: how often a node that does not know its cluster checks again
+#: Polling interval while the node waits to learn its cluster ID.
 CLUSTER_POLL_S = 0.05
 
 
 class LocalAgent:
     """Runs the agent of this machine.
 
-    It starts when the cluster's id is known, because log indexes of another cluster are not comparable.
+    The agent starts only once the cluster ID is known, because log indexes from different clusters are not comparable.
     """
 
     def __init__(self, replica: Replica, new_agent: Callable[[str], Agent]) -> None:
-        """`new_agent` makes an agent for a cluster."""
+        """Create the runner. `new_agent` creates an agent for a given cluster ID."""
         self._replica = replica
         self._new_agent = new_agent
         self.stopped = False
-        #: the cluster of the first agent
+        #: ID of the cluster for which the first agent was started.
         self.cluster_id = ""
-        #: an agent has joined the cluster, so later failures may be temporary
+        #: True once an agent has joined the cluster, after which failures may be transient.
         self.has_joined = False
-        #: why the last agent ended, when its disk failed it
+        #: The disk or database error that stopped the previous agent, if any.
         self._last_error = ""
         self.agent: Agent | None = None
         self._games: ShownGames | None = None
         self._played: PlayedGames | None = None
 
     async def run(self) -> None:
-        """Run one agent until `stop`. Called again, it runs a new one, which adopts the jobs of the last.
+        """Run an agent until `stop` is called. Each call starts a new agent, which reattaches to the existing jobs.
 
-        Raises AgentRefused, StateDbError, OSError and whatever the agent failed with.
+        Raises AgentRefused, StateDbError, OSError and any other error of the agent.
         """
         while not self.stopped:
             self.cluster_id = self.cluster_id or self._replica.status().cluster_id
@@ -92,15 +92,15 @@ class LocalAgent:
             self.agent = self._games = self._played = None
 
     async def is_taken_away(self) -> bool:
-        """Whether the provider takes this machine away, and its jobs with it."""
+        """Return whether the provider is reclaiming this machine, which would kill its jobs."""
         return self.agent is not None and await self.agent.is_taken_away()
 
     def programs(self) -> int:
-        """How many jobs have a program that runs."""
+        """Return the number of jobs that have a running process."""
         return self.agent.status().running if self.agent is not None else 0
 
     async def stop(self, *, stop_jobs: bool) -> None:
-        """Return when no agent runs any more. What could not be stopped is logged."""
+        """Stop the agent and wait until it has stopped. A failure to stop jobs is logged."""
         self.stopped = True
         if self.agent is not None:
             await self.agent.stop(stop_jobs=stop_jobs)
@@ -108,80 +108,80 @@ class LocalAgent:
             await self._stop_leftovers()
 
     async def _stop_leftovers(self) -> None:
-        """Stop the jobs of an earlier process, which the state database lists."""
+        """Stop the jobs that an earlier node process recorded in the state database."""
         try:
             agent = self._new_agent(self.cluster_id)
-            running = asyncio.create_task(self._run(agent), name="agent of leftovers")
-            await asyncio.sleep(0)  # the task begins: stopping an agent that does not run only closes its files
+            agent_task = asyncio.create_task(self._run(agent), name="agent of leftovers")
+            await asyncio.sleep(0)  # Let the task start. Stopping an agent that is not running only closes its files.
             await agent.stop(stop_jobs=True)
-            await running
+            await agent_task
         except (AgentRefused, StateDbError, OSError) as error:
             log.error('event=jobs_not_stopped detail=%s next="start the node again to stop them"', error)
 
     def gpus(self) -> tuple[Telemetry, ...]:
-        """This machine's GPUs as the agent last measured them."""
+        """Return the agent's latest telemetry for this machine's GPUs."""
         return self.agent.node.telemetry if self.agent is not None else ()
 
     def storage(self) -> StorageStatus | None:
-        """State of this node's file store."""
+        """Return the status of this node's artifact store."""
         storage = self._storage()
         return storage.status() if storage is not None else None
 
     def orphans(self) -> NodeOrphans | None:
-        """Return the files of other clusters that this node keeps."""
+        """Return the artifacts on this node that belong to other clusters."""
         storage = self._storage()
         return storage.orphans if storage is not None else None
 
     def bring(self, digest: str) -> bool:
-        """Begin to fetch a file for whoever asks this node; false while it cannot."""
+        """Start fetching an artifact that a client requested. Return False if the storage service is not running."""
         storage = self._storage()
         if storage is not None:
             storage.bring(digest)
         return storage is not None
 
     async def read_game(self, digest: str, number: int, within_s: float) -> tuple[Position, ...]:
-        """The positions of a game in a file. Raises NotShown, and TimeoutError when it takes longer."""
+        """Return the positions of game `number` in an artifact. Raises NotShown, or TimeoutError after `within_s`."""
         if self._games is None:
-            raise NotShown("the agent of this node does not run yet; ask again in a moment")
+            raise NotShown("the agent on this node has not started yet; retry in a moment")
         return await self._games.positions(digest, number, within_s)
 
     async def play(self, model: str, moves: tuple[str, ...], player: int, within_s: float) -> tuple[Turn, ...]:
-        """The answer of a model to a person who plays against it, see `PlayedGames.play`."""
+        """Return a model's reply in a game against a human player. See `PlayedGames.play`."""
         if self._played is None:
-            raise NoTurn("the agent of this node does not run yet; ask again in a moment")
+            raise NoTurn("the agent on this node has not started yet; retry in a moment")
         return await self._played.play(model, moves, player, within_s)
 
     def _storage(self) -> StorageService | None:
-        found = self.agent.storage if self.agent is not None else None
-        return found if isinstance(found, StorageService) else None
+        storage = self.agent.storage if self.agent is not None else None
+        return storage if isinstance(storage, StorageService) else None
 
     def status(self) -> AgentStatus:
         if self.agent is None:
             reason = (
-                f"its agent is being started again{self._last_error}"
+                f"the agent is restarting{self._last_error}"
                 if self.cluster_id
-                else "the node does not know its cluster yet"
+                else "the node does not know its cluster ID yet"
             )
             return AgentStatus(healthy=False, not_ready=reason)
-        now = self.agent.status()
+        agent_status = self.agent.status()
         return AgentStatus(
-            healthy=now.joined,
-            jobs_active=now.preparing + now.running + now.stopping + now.waiting,
-            last_pass_at_ms=now.last_pass_at_ms,
-            acted_index=now.index,
-            not_ready=now.not_ready,
+            healthy=agent_status.joined,
+            jobs_active=agent_status.preparing + agent_status.running + agent_status.stopping + agent_status.waiting,
+            last_pass_at_ms=agent_status.last_pass_at_ms,
+            acted_index=agent_status.index,
+            not_ready=agent_status.not_ready,
         )
 
     def metrics(self) -> Mapping[str, float]:
-        """For the metrics."""
-        own = self.agent.status() if self.agent else None
+        """Return the metrics of the agent and the artifact store."""
+        agent_status = self.agent.status() if self.agent else None
         files = self.storage() or StorageStatus()
         return {
-            "agent_started_total": own.started if own else 0,
-            "agent_restarted_total": own.restarted if own else 0,
-            "agent_waiting_for_restart": own.waiting if own else 0,
-            "agent_completed_total": own.completed if own else 0,
-            "agent_failed_total": own.failed if own else 0,
+            "agent_started_total": agent_status.started if agent_status else 0,
+            "agent_restarted_total": agent_status.restarted if agent_status else 0,
+            "agent_waiting_for_restart": agent_status.waiting if agent_status else 0,
+            "agent_completed_total": agent_status.completed if agent_status else 0,
+            "agent_failed_total": agent_status.failed if agent_status else 0,
             "files_stored": files.files,
             "files_stored_bytes": files.used_bytes,
             "files_quota_bytes": files.quota_bytes,
@@ -193,15 +193,15 @@ class LocalAgent:
         }
 
 
-#: a voter with so many cores keeps one of them for itself
+#: A voter with at least this many cores reserves one core for the node process.
 SPARE_CORES = 4
 
 
 class Agents(NamedTuple):
-    """The agents of a node, which its node runs, and the file store that they share."""
+    """The agents that a node runs, and the artifact store that they share."""
 
     local: LocalAgent
-    #: an agent for each host that is reached over SSH
+    #: Runs one agent for each SSH host.
     gateway: Gateway
     blobs: BlobStore
     disk_floor: DiskFloor
@@ -213,7 +213,7 @@ def make_agents(
     record: Callable[[Beat], Awaitable[int]],
     http: httpx.AsyncClient,
 ) -> Agents:
-    """Make the agents of a node. `record` takes their heartbeats and returns when they were applied."""
+    """Create a node's agents. `record` submits a heartbeat and returns once it has been applied."""
     votes = replica.status().votes
     options = _options(config, votes=votes)
     blobs = BlobStore(config.data_dir / "artifacts", quota_bytes=config.store_bytes)
@@ -251,14 +251,14 @@ def make_agents(
 
 
 def _options(config: NodeConfig, *, votes: bool) -> AgentOptions:
-    # Unless the operator sets it, a voter with cores to spare keeps one for its log.
-    spared = int(votes and cgroups.usable_cores() >= SPARE_CORES)
+    # By default, a voter with enough cores reserves one for Raft.
+    default_reserved = int(votes and cgroups.usable_cores() >= SPARE_CORES)
     return AgentOptions(
         cpu_slots=config.cpu_slots,
         gpu_grant=GpuGrant.of(config.gpus, os.environ),
         max_processes=config.max_processes,
         starts_per_s=config.starts_per_s,
-        reserve_cpus=config.reserve_cpus if config.reserve_cpus is not None else spared,
+        reserve_cpus=config.reserve_cpus if config.reserve_cpus is not None else default_reserved,
         notice=PreemptionNotice(
             config.notice_file,
             config.notice_command,

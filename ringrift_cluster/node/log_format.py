@@ -1,6 +1,6 @@
-"""Logging to standard error in logfmt: one line for each event, `key=value`.
+"""Logs to standard error in logfmt, with one line of `key=value` pairs per event.
 
-Calls give `"event=NAME key=%s"` and the values, which are quoted here.
+Callers pass a format such as `"event=NAME key=%s"` and the raw values. The formatter quotes the values.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import sys
 import time
 import traceback
 
-#: values that need no quotes: printable ASCII without blanks, `"` and `=`
+#: Matches values that need no quotes: printable ASCII except space, `"` and `=`.
 BARE = re.compile(r"[!#-<>-~]+")
 
 
 def field(value: object) -> str:
-    """A value as text, quoted and escaped like a JSON string where needed; the class of an exception without text."""
+    """Format a log value, quoted as a JSON string if needed. An exception with no message shows its class name."""
     text = str(value)
     if not text and isinstance(value, BaseException):
         text = type(value).__name__
@@ -25,15 +25,15 @@ def field(value: object) -> str:
 
 
 class LogfmtFormatter(logging.Formatter):
-    """`time level node logger event key=value`; an exception's traceback becomes one more field of the same line."""
+    """Formats records as `time level node logger event key=value`, with any traceback as a field on the same line."""
 
     def __init__(self, node_id: str) -> None:
         super().__init__()
         self._node = field(node_id)
 
     def format(self, record: logging.LogRecord) -> str:
-        moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
-        head = f"time={moment}.{int(record.msecs):03d}Z level={record.levelname.lower()} node={self._node}"
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
+        head = f"time={timestamp}.{int(record.msecs):03d}Z level={record.levelname.lower()} node={self._node}"
         line = f"{head} logger={field(record.name)} {_event(record)}"
         if record.exc_info and record.exc_info[1] is not None:
             line += f" trace={field(''.join(traceback.format_exception(record.exc_info[1])).strip())}"
@@ -41,12 +41,12 @@ class LogfmtFormatter(logging.Formatter):
 
 
 def _event(record: logging.LogRecord) -> str:
-    form, values = record.msg, record.args
-    if not (isinstance(form, str) and form.startswith("event=") and isinstance(values, tuple)):
-        # A library's own sentence.
+    template, values = record.msg, record.args
+    if not (isinstance(template, str) and template.startswith("event=") and isinstance(values, tuple)):
+        # A free-form message from a library.
         return f"event=said text={field(record.getMessage())}"
     # `%d` and `%.1f` take numbers, which need no quotes.
-    return form % tuple([value if isinstance(value, int | float) else field(value) for value in values])
+    return template % tuple([value if isinstance(value, int | float) else field(value) for value in values])
 
 
 def configure(node_id: str, level: str) -> None:
@@ -56,6 +56,6 @@ def configure(node_id: str, level: str) -> None:
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level)
-    # They log a line for each request; requests are counted in /metrics.
+    # These libraries log a line for each request. Requests are counted in /metrics instead.
     for library in ("httpx", "httpcore", "uvicorn", "pysyncobj"):
         logging.getLogger(library).setLevel(logging.WARNING)

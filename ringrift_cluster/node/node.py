@@ -1,7 +1,7 @@
-"""`Node`: a replica, and the parts that use it, which are listed in `_voter_parts` and `_follower_parts`.
+"""`Node` combines a replica with the components that use it, listed in `_voter_parts` and `_follower_parts`.
 
-Start: the replica, then its parts. Stop: leadership is transferred, the agent leaves its jobs for adoption (or stops
-them), streams and HTTP close, the replica last.
+The replica starts first, followed by the components. At shutdown, the node transfers leadership, detaches from its jobs
+(or stops them), closes streams and the HTTP server, and finally stops the replica.
 """
 
 from __future__ import annotations
@@ -77,40 +77,47 @@ log = logging.getLogger("ringrift.node")
 
 
 class SetupError(Exception):
-    """Why this node cannot start, in one sentence."""
+    """The node cannot start. The message gives the reason."""
 
 
 def _own_hosts(config: NodeConfig) -> list[str]:
-    """The names of this machine and of the cluster's voters."""
-    machine = socket.gethostname()
-    short = machine.partition(".")[0]
+    """Return the host names of this machine and of the cluster's voters."""
+    hostname = socket.gethostname()
+    short_name = hostname.partition(".")[0]
     voters = [m.host for m in config.voters]
-    return [machine, short, f"{short}.local", config.bind, config.advertise_host, *voters]
+    return [hostname, short_name, f"{short_name}.local", config.bind, config.advertise_host, *voters]
 
 
 def _tls(config: NodeConfig) -> Tls | None:
-    """The node's TLS, with a certificate of its own. Raises SetupError."""
+    """Load the node's TLS contexts and check that the certificate was issued for this node. Raises SetupError."""
     if config.tls is None:
         return None
     try:
-        found = Tls(config.tls)
+        tls = Tls(config.tls)
     except TlsError as error:
         raise SetupError(str(error)) from error
-    said = found.facts
-    if said is not None and (said.node_id != config.node_id or said.voter < config.is_voter):
-        whose = f"{'voter' if said.voter else 'node'} {said.node_id}" if said.node_id else "no node"
-        own = f"{'voter' if config.is_voter else 'node'} {config.node_id}"
-        raise SetupError(f"the certificate {config.tls.cert} is of {whose}, and this is {own}; give it one of its own")
-    return found
+    certificate = tls.facts
+    if certificate is not None and (certificate.node_id != config.node_id or certificate.voter < config.is_voter):
+        subject = (
+            f"{'voter' if certificate.voter else 'node'} {certificate.node_id}"
+            if certificate.node_id
+            else "an unidentified node"
+        )
+        this_node = f"{'voter' if config.is_voter else 'node'} {config.node_id}"
+        raise SetupError(
+            f"the certificate {config.tls.cert} was issued for {subject}, but this is {this_node}; issue a"
+            " certificate for this node"
+        )
+    return tls
 
 
 class Node:
-    """A node in one role. It runs once; another is made for another role."""
+    """A node running in a single role. An instance runs only once; a role change creates a new instance."""
 
     def __init__(
         self, config: NodeConfig, listener: socket.socket, role: NodeRole, learner_log: RaftReplica | None = None
     ) -> None:
-        """`learner_log` is the running log of a learner that has become a voter."""
+        """Create the node. `learner_log` is the running Raft replica of a learner that was promoted to voter."""
         self.config = config
         self.role = role
         self.shutdown = NodeShutdown(stop_jobs=config.stop_jobs)
@@ -122,17 +129,17 @@ class Node:
         self._parts: list[Part] = []
 
     async def run(self) -> int:
-        """Run until the node shuts down; returns the exit code. Raises SetupError."""
+        """Run until the node shuts down, and return the exit code. Raises SetupError."""
         with on_hangup(self._read_certificates):
             return await self._run()
 
     def _read_certificates(self) -> None:
         """Reload the TLS files and log the result."""
         if self._tls is None:
-            log.info("event=hangup detail=%s", "this node has no certificates to read again")
+            log.info("event=hangup detail=%s", "this node has no certificates to reload")
             return
         self._tls.refresh()
-        log.info("event=hangup detail=%s", self._tls.complaint or "the certificates were read again")
+        log.info("event=hangup detail=%s", self._tls.complaint or "the certificates were reloaded")
 
     async def _run(self) -> int:
         config = self.config
@@ -144,7 +151,7 @@ class Node:
         limits = httpx.Limits(max_connections=256, max_keepalive_connections=64)
         timeout = httpx.Timeout(30.0, connect=3.0)
         try:
-            kept = None if self._token else credentials.read_own_token(config.data_dir)
+            stored_token = None if self._token else credentials.read_own_token(config.data_dir)
         except UnicodeDecodeError as error:
             raise SetupError(f"this node's own token cannot be read: {error}") from error
         try:
@@ -156,7 +163,12 @@ class Node:
         verify = self._tls.http_client if self._tls is not None else True
         voters = [*known_voters(config).values(), *(m.url for m in config.voters)]
         self._auth = credentials.NodeAuth(
-            config.node_id, self._token, kept, voters, requires_tls=config.requires_tls, may_borrow=self._may_borrow
+            config.node_id,
+            self._token,
+            stored_token,
+            voters,
+            requires_tls=config.requires_tls,
+            may_borrow=self._may_borrow,
         )
         async with httpx.AsyncClient(
             timeout=timeout, auth=self._auth, limits=limits, verify=verify, trust_env=False
@@ -170,28 +182,28 @@ class Node:
         return self.shutdown.exit_code
 
     async def _join(self, http: httpx.AsyncClient) -> bool:
-        """Exchange a join token for the node's own, if it needs one; false when it shuts down before that."""
+        """Exchange the join token for the node's own token, if needed. Return False if the node shuts down first."""
         config = self.config
         if config.join_token is None or config.auth_token is not None or self._auth.joined:
             return True
         voters = {m.id: m.url for m in config.voters}
-        given = config.join_token.get_secret_value()
-        reasons = deque(["it is asking the voters"], maxlen=1)
+        join_token = config.join_token.get_secret_value()
+        reasons = deque(["contacting the voters"], maxlen=1)
         tls = self._tls.http_server if self._tls is not None and not config.tls_transition else None
 
-        def waits() -> str:
-            return f"this node is not in the cluster yet: {reasons[-1]}"
+        def wait_reason() -> str:
+            return f"this node has not joined the cluster yet: {reasons[-1]}"
 
         try:
-            async with answer_while_waiting(self._listener, tls, config.node_id, waits):
-                own = await credentials.join_cluster(
-                    http, voters, config.node_id, given, config.data_dir, self.shutdown.begun, reasons.append
+            async with answer_while_waiting(self._listener, tls, config.node_id, wait_reason):
+                node_token = await credentials.join_cluster(
+                    http, voters, config.node_id, join_token, config.data_dir, self.shutdown.begun, reasons.append
                 )
         except credentials.JoinRefused as error:
             raise SetupError(str(error)) from error
-        if own is not None:
-            self._auth.take(own)
-        return own is not None
+        if node_token is not None:
+            self._auth.take(node_token)
+        return node_token is not None
 
     @contextlib.asynccontextmanager
     async def _replica(self, http: httpx.AsyncClient) -> AsyncIterator[RaftReplica | FollowerReplica]:
@@ -216,34 +228,34 @@ class Node:
         if replica is None:
             replica = RaftReplica.start(voter_config(self.config, self._tls, joins=False))
 
-        def halted(sentence: str) -> None:
-            loop.call_soon_threadsafe(self._voter_halted, replica, sentence)
+        def halted(message: str) -> None:
+            loop.call_soon_threadsafe(self._voter_halted, replica, message)
 
         replica.when_halted(halted)
-        voting, named = replica.status().voters, {m.id for m in self.config.voters}
-        if voting and set(voting) != named:
+        actual_voters, configured_voters = replica.status().voters, {m.id for m in self.config.voters}
+        if actual_voters and set(actual_voters) != configured_voters:
             log.warning(
                 "event=cluster_list_differs voters=%s flags=%s detail=%s",
-                ",".join(voting),
-                ",".join(sorted(named)),
-                "the log says who votes; --cluster only says where to look for them",
+                ",".join(actual_voters),
+                ",".join(sorted(configured_voters)),
+                "the Raft log determines the voters; --cluster only provides addresses for finding them",
             )
         return replica
 
-    def _voter_halted(self, replica: RaftReplica, sentence: str) -> None:
-        """The log stopped by itself: go on as a follower when the cluster removed this voter, else shut down."""
+    def _voter_halted(self, replica: RaftReplica, message: str) -> None:
+        """Handle a halted Raft replica: continue as a follower if this voter was removed, otherwise shut down."""
         if replica.removed is None:
-            self.shutdown.halt(sentence, replica.disk_trouble)
+            self.shutdown.halt(message, replica.disk_trouble)
         else:
             try:
                 save_voter_urls(self.config.data_dir, voter_urls(replica, self.config.voters))
             except OSError as error:
-                # A full disk may be why it was removed. The flags name voters too.
+                # The voter may have been removed because its disk is full. The addresses in --cluster are a fallback.
                 log.warning("event=voters_not_saved reason=%s", error)
-            self.shutdown.change_role(NodeRole.FOLLOWER, sentence)
+            self.shutdown.change_role(NodeRole.FOLLOWER, message)
 
     async def _learn(self, replica: RaftReplica | FollowerReplica) -> Learner:
-        """Start a log that a leader may make a voter's. Raises ChangeRefused."""
+        """Start a Raft replica as a learner, so that the leader can promote this node. Raises ChangeRefused."""
         if isinstance(replica, RaftReplica):
             return Learner(raft_address(self.config), self.config.url, replica.log_id)
         return await self.learner_log.learn(replica, self._tls, joined=self._auth.joined)
@@ -262,7 +274,7 @@ class Node:
         )
 
     async def _serve(self, replica: RaftReplica | FollowerReplica, http: httpx.AsyncClient) -> None:
-        """Run everything that uses the replica until the node shuts down."""
+        """Run all components that use the replica until the node shuts down."""
         config = self.config
         if isinstance(replica, RaftReplica):
             self._parts = list(self._voter_parts(replica, http))
@@ -285,7 +297,7 @@ class Node:
                 await part.stop(order)
 
     def _voter_parts(self, replica: RaftReplica, http: httpx.AsyncClient) -> Iterator[Part]:
-        """What a voter is made of. The parts start in this order and stop in the reverse one."""
+        """Yield the components of a voter. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         heartbeats = HeartbeatCollector(replica)
         agents = make_agents(config, replica, heartbeats.record, http)
@@ -309,7 +321,7 @@ class Node:
         yield SshHosts(agents.gateway)
 
     def _follower_parts(self, replica: FollowerReplica, http: httpx.AsyncClient) -> Iterator[Part]:
-        """What a follower or learner is made of. The parts start in this order and stop in the reverse one."""
+        """Yield the components of a follower or learner. They start in this order and stop in reverse order."""
         config, shutdown = self.config, self.shutdown
         agents = make_agents(config, replica, replica.record, http)
         services = self._services(replica, replica, agents, http)
@@ -326,10 +338,10 @@ class Node:
         yield SshHosts(agents.gateway)
 
     def _common_parts(self, replica: RaftReplica | FollowerReplica, services: Services) -> Iterator[Part]:
-        """What every node begins with."""
+        """Yield the components that every node starts first."""
         config = self.config
         yield HttpServer(services, replica, self._listener, self._tls, clear_too=config.tls_transition)
-        yield self._tasks  # which are cancelled once all parts below have stopped
+        yield self._tasks  # The tasks are cancelled after all later components have stopped.
         yield EssentialTask("parent", partial(watch_parent, self.shutdown, config.exit_with_parent))
         if self._tls is not None:
             yield Loop("tls", self._tls.watch, self._tls.metrics)
@@ -343,7 +355,7 @@ class Node:
         agents: Agents,
         http: httpx.AsyncClient,
     ) -> Services:
-        """What the HTTP API works with. Parts add what they have for it."""
+        """Build the services that the HTTP API uses. Components add their own services later."""
         config, agent = self.config, agents.local
         services = Services(
             replica=replica,
@@ -382,12 +394,12 @@ class Node:
         return services
 
     def _place(self, replica: RaftReplica) -> ClusterAccess:
-        """What rented machines are told of the cluster."""
+        """Return the cluster connection details that the autoscaler passes to new machines."""
         config = self.config
-        authority = config.tls.ca if config.tls is not None else None
+        ca_path = config.tls.ca if config.tls is not None else None
         return ClusterAccess(
             cluster=lambda: cluster_entries(replica.live_state().voters),
-            tls_ca=authority.read_text(encoding="utf-8") if authority is not None else "",
+            tls_ca=ca_path.read_text(encoding="utf-8") if ca_path is not None else "",
             guarded=config.auth_token is not None,
             min_nodes=config.min_nodes,
             max_nodes=config.max_nodes,
@@ -395,26 +407,30 @@ class Node:
         )
 
     def _may_borrow(self, owner: str) -> bool:
-        """Whether this node may use a token that was made for somebody; it ends when that is from a person's shell."""
+        """Return whether the node may use the named token `owner`. Shut down if the token came from a CLI variable."""
         variable = self.config.shell_variable
         if variable:
-            own = "the root token (--auth-token-file)" if self.config.is_voter else "a join token (--join-token-file)"
-            sentence = f"{variable} has the token {owner!r}, which is somebody's and no node's; give {own}"
-            self.shutdown.fail("token_of_a_person", sentence, EXIT_SETUP)
+            expected_token = (
+                "the root token (--auth-token-file)" if self.config.is_voter else "a join token (--join-token-file)"
+            )
+            message = (
+                f"{variable} contains the user token {owner!r}, which a node must not use; configure {expected_token}"
+            )
+            self.shutdown.fail("token_of_a_person", message, EXIT_SETUP)
         return not variable
 
     def _complaints(self, replica: RaftReplica | FollowerReplica) -> tuple[str, ...]:
         tls = self._tls.complaint if self._tls is not None else ""
-        borrowed = (
-            f"auth_token is the token {self._auth.owner!r}, which is somebody's; give the cluster's root token"
+        token_problem = (
+            f"auth_token is the user token {self._auth.owner!r}; use the cluster's root token instead"
             if self._auth.owner
             else ""
         )
         disk = replica.complaints() if isinstance(replica, RaftReplica) else ()
-        return (*self.config.complaints, *filter(None, (tls, borrowed)), *disk)
+        return (*self.config.complaints, *filter(None, (tls, token_problem)), *disk)
 
     def _loops(self) -> Mapping[str, LoopStatus]:
-        """For `/status`."""
+        """Return the status of each background task, for `/status`."""
         reports = {name: report for part in self._parts for name, report in part.reports.items()}
         return {
             name: LoopStatus(r.enabled, r.running, r.last_run_s, round(r.success_rate, 1), r.last_error, does=r.does)
@@ -422,5 +438,5 @@ class Node:
         }
 
     def _numbers(self) -> Mapping[str, float]:
-        """For the metrics."""
+        """Return the combined metrics of all components."""
         return {name: value for part in self._parts for name, value in part.metrics().items()}

@@ -1,7 +1,7 @@
-"""Parts of a node: each is one concern, which starts and stops. `Node` has the list of them.
+"""The components of a node, each with a single responsibility. `Node` lists the components for each role.
 
-All parts start in one turn of the event loop, in the order of the list, and stop in the reverse one, each while those
-before it still serve. Most are a `Loop`. What a part tells the HTTP API, it puts into `Services`.
+All components start in list order within one event loop iteration. They stop in reverse order, so each can use the
+earlier ones while it stops. Most components are a `Loop`. A component exposes data to the HTTP API through `Services`.
 """
 
 from __future__ import annotations
@@ -41,29 +41,29 @@ from ringrift_cluster.supervise import TaskReport, supervise
 
 log = logging.getLogger("ringrift.node")
 
-#: how long an agent that leaves its jobs running may take to stop
+#: Timeout for stopping an agent that leaves its jobs running.
 AGENT_STOP_S = 2.0
 
 
 class Part:
-    """One concern of a node."""
+    """A component of a node, which is started and stopped with the node."""
 
     def __init__(
         self, numbers: Callable[[], Mapping[str, float]] = dict, reports: Mapping[str, TaskReport] | None = None
     ) -> None:
-        """`numbers` are for the metrics, `reports` for `/status`."""
+        """Create the component. `numbers` returns its metrics, and `reports` are shown in `/status`."""
         self.metrics = numbers
         self.reports = reports or {}
 
     def start(self, tasks: BackgroundTasks) -> None:
-        """Begin background tasks."""
+        """Start the component's background tasks."""
 
     async def stop(self, order: ShutdownOrder) -> None:
-        """End in order. All background tasks still run."""
+        """Stop the component gracefully. All background tasks are still running at this point."""
 
 
 class BackgroundTasks(Part):
-    """The background tasks of all parts. They end together, when every part after this one has stopped."""
+    """The background tasks of all components. They are cancelled together, after all later components have stopped."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -71,7 +71,7 @@ class BackgroundTasks(Part):
         self._running: list[asyncio.Task[None]] = []
 
     def run(self, name: str, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run a task of a part. When it fails, the node does."""
+        """Run a component's background task. If the task fails, the node fails."""
         self._running.append(self.group.create_task(coroutine, name=name))
 
     async def stop(self, order: ShutdownOrder) -> None:
@@ -80,7 +80,7 @@ class BackgroundTasks(Part):
 
 
 class EssentialTask(Part):
-    """A background task with which the node fails."""
+    """A background task whose failure stops the node."""
 
     def __init__(
         self,
@@ -98,7 +98,7 @@ class EssentialTask(Part):
 
 
 class Loop(Part):
-    """A background task that is started again when it fails; `/status` shows it by its name."""
+    """A background task that is restarted after a failure. `/status` lists it by name."""
 
     def __init__(
         self,
@@ -107,23 +107,23 @@ class Loop(Part):
         numbers: Callable[[], Mapping[str, float]] = dict,
         report: TaskReport | None = None,
     ) -> None:
-        """`report` is given by a loop that reports its rounds itself."""
+        """Create the task. Pass `report` if the task records the outcome of its own iterations."""
         self._report = report or TaskReport(name)
         super().__init__(numbers, {name: self._report})
         self._run = run
 
     def start(self, tasks: BackgroundTasks) -> None:
-        running = supervise(self._report, self._run, clock=time.monotonic, wall_s=time.time)
-        tasks.run(self._report.name, running)
+        supervised = supervise(self._report, self._run, clock=time.monotonic, wall_s=time.time)
+        tasks.run(self._report.name, supervised)
 
 
 class HttpServer(Part):
-    """The HTTP API, and the feed for followers. It answers until all other parts have stopped."""
+    """Serves the HTTP API and the replication stream for followers, until all other components have stopped."""
 
     def __init__(
         self, services: Services, source: FeedSource, listener: socket.socket, tls: Tls | None, *, clear_too: bool
     ) -> None:
-        """`clear_too`: TLS is offered, not asked for."""
+        """Create the server. If `clear_too` is true, TLS is offered but not required."""
         super().__init__(self._numbers)
         self._listener = listener
         self._connections = Connections(with_room_for_files(ConnectionLimits()))
@@ -135,7 +135,7 @@ class HttpServer(Part):
         return {**self._connections.metrics(), "feed_streams": self._feed.streams}
 
     def start(self, tasks: BackgroundTasks) -> None:
-        # Not one of the tasks that are cancelled: requests are answered to their end.
+        # This task is not cancelled with the background tasks, so that requests in progress can complete.
         self._serving = tasks.group.create_task(self._server.serve(sockets=[self._listener]), name="http")
 
     async def stop(self, order: ShutdownOrder) -> None:
@@ -145,7 +145,7 @@ class HttpServer(Part):
 
 
 class LoopAges(EssentialTask):
-    """Notices when the event loop or the consensus thread is blocked."""
+    """Detects a blocked event loop or consensus thread."""
 
     def __init__(self, services: Services, consensus_turns: Callable[[], int] | None) -> None:
         monitor = LoopMonitor(consensus_turns)
@@ -154,7 +154,7 @@ class LoopAges(EssentialTask):
 
 
 class VoterTunnel(Part):
-    """Channels of followers that nobody can dial."""
+    """The server end of the reverse tunnels from followers that cannot accept incoming connections."""
 
     def __init__(self, services: Services) -> None:
         self._server = services.links.tunnel_server = TunnelServer(lambda: uuid.uuid4().hex)
@@ -165,24 +165,24 @@ class VoterTunnel(Part):
 
 
 class FollowerTunnel(Loop):
-    """This follower's channel to a voter, through which the node's own HTTP application is asked."""
+    """A follower's reverse tunnel to a voter, which forwards requests to the follower's HTTP application."""
 
     def __init__(self, services: Services, node: str, voters: VoterConnection, http: httpx.AsyncClient) -> None:
-        assert services.links.own_app is not None, "the HTTP server is made before"
+        assert services.links.own_app is not None, "the HTTP server must be created first"
         self._client = TunnelClient(node, voters, http, services.links.own_app)
         super().__init__("channel", self._client.run, self._client.metrics)
         services.links.channel = self._status
 
     def _status(self) -> OwnChannel:
-        one = self._client
-        return OwnChannel(one.voter, round(one.open_for_s, 1), one.answering, one.opened, one.last_error)
+        client = self._client
+        return OwnChannel(client.voter, round(client.open_for_s, 1), client.answering, client.opened, client.last_error)
 
     async def stop(self, order: ShutdownOrder) -> None:
         await self._client.finish_answers()
 
 
 class Scaling(Loop):
-    """Rents machines and gives them back while this node leads."""
+    """Runs the autoscaler, which launches and terminates machines while this node is the leader."""
 
     def __init__(self, services: Services, scaler: Autoscaler) -> None:
         report = TaskReport("scaling")
@@ -191,7 +191,7 @@ class Scaling(Loop):
 
 
 class HistoryPart(Loop):
-    """Figures over time, and the alarms to which they lead."""
+    """Records the metrics history and derives trend alerts from it."""
 
     def __init__(self, services: Services, path: Path) -> None:
         services.history = HistoryStore(path)
@@ -201,7 +201,7 @@ class HistoryPart(Loop):
 
 
 class AgentPart(Loop):
-    """The agent of this machine. It leaves its jobs for adoption, or stops them."""
+    """Runs this machine's agent. At shutdown, jobs are either stopped or left running for the next node process."""
 
     def __init__(self, agent: LocalAgent, shutdown: NodeShutdown, data_dir: Path) -> None:
         super().__init__("agent", self.run, agent.metrics)
@@ -210,10 +210,10 @@ class AgentPart(Loop):
         self._data_dir = data_dir
 
     async def run(self) -> None:
-        """Run one agent. When it fails after it has joined, the error goes to the supervisor, which runs another.
+        """Run an agent. If it fails after joining the cluster, raise the error so that the supervisor restarts it.
 
-        A refused agent shuts its node down, since two nodes of one name must not run; so does one that cannot start,
-        unless its disk may soon be usable.
+        If the cluster rejects the agent, shut down the node, because two nodes must not run with the same ID. Also shut
+        down if the agent cannot start, unless the cause is a transient disk error.
         """
         agent = self._agent
         try:
@@ -222,8 +222,8 @@ class AgentPart(Loop):
             agent.stopped = True
             self._shutdown.fail("node_refused", str(error), EXIT_SETUP)
         except (StateDbError, OSError) as error:
-            trouble = trouble_behind(error, self._data_dir)
-            if agent.has_joined or (trouble is not None and trouble.passes):
+            disk_error = trouble_behind(error, self._data_dir)
+            if agent.has_joined or (disk_error is not None and disk_error.passes):
                 raise
             agent.stopped = True
             self._shutdown.fail(
@@ -238,11 +238,11 @@ class AgentPart(Loop):
                 await self._agent.stop(stop_jobs=stop_jobs)
         except TimeoutError:
             self._shutdown.is_stuck = True
-            log.error("event=agent_left_behind detail=%s", f"its disk did not answer for {AGENT_STOP_S:g} s")
+            log.error("event=agent_left_behind detail=%s", f"the agent's disk did not respond for {AGENT_STOP_S:g} s")
 
 
 class SshHosts(Loop):
-    """The agents of hosts that are reached over SSH."""
+    """Runs the agents for SSH hosts."""
 
     def __init__(self, gateway: Gateway) -> None:
         super().__init__("hosts", gateway.run, gateway.metrics)

@@ -1,4 +1,4 @@
-"""The process of a node: locks the data directory, opens the HTTP socket and runs a `Node` for each role it has."""
+"""The node process: locks the data directory, opens the HTTP socket, and runs a `Node` for each successive role."""
 
 from __future__ import annotations
 
@@ -34,27 +34,27 @@ log = logging.getLogger("ringrift.node")
 
 
 def serve(config: NodeConfig) -> int:
-    """Run a node until it is told to leave; returns the process's exit code."""
+    """Run a node until it shuts down, and return the exit code of the process."""
     log_format.configure(config.node_id, config.log_level)
     interpreter_tuning.tune()
     try:
-        left = _run_with_address(config)
+        outcome = _run_with_address(config)
     except (SetupError, SettingsError, RaftError, ReplicaError, TlsError) as error:
         sys.stderr.write(f"ringrift-node: {error}\n")
         return EXIT_SETUP
-    return _restart() if left.restart else left.code
+    return _restart() if outcome.restart else outcome.code
 
 
 class Exit(NamedTuple):
-    """How a node ended."""
+    """The outcome of running a node."""
 
     code: int
-    #: the process restarts itself
+    #: Whether the process should restart itself.
     restart: bool
 
 
 def _run_with_address(config: NodeConfig) -> Exit:
-    """Run the node; if an address that it had before is missing, wait for it and restart."""
+    """Run the node. If a previously working bind address is missing, wait for it and request a restart."""
     has_listened = address_wait.has_listened(config, has_run=_has_run(config.data_dir))
     try:
         return _run(config)
@@ -69,70 +69,71 @@ def _run_with_address(config: NodeConfig) -> Exit:
 
 
 def _run(config: NodeConfig) -> Exit:
-    """Run the node until it leaves; when its disk cannot be used, begin anew once it can."""
+    """Run the node until it shuts down. After a transient disk error, wait for it to clear and request a restart."""
     try:
         with _data_dir(config), _listener(config) as listener:
             address_wait.record_bind(config, worked=True)
             return asyncio.run(_serve(config, listener))
     except (SetupError, SettingsError, RaftError, ReplicaError, OSError) as error:
-        trouble = trouble_behind(error, config.data_dir)
-        if trouble is None:
+        disk_error = trouble_behind(error, config.data_dir)
+        if disk_error is None:
             raise
-        said = f"{config.data_dir} cannot be used: {trouble}" if isinstance(error, OSError) else str(error)
-        if not trouble.passes:
-            raise SetupError(said) from error
+        message = f"{config.data_dir} cannot be used: {disk_error}" if isinstance(error, OSError) else str(error)
+        if not disk_error.passes:
+            raise SetupError(message) from error
     try:
         with _listener(config) as listener:
-            return Exit(0, restart=asyncio.run(wait_for_disk(config, listener, said, trouble)))
+            return Exit(0, restart=asyncio.run(wait_for_disk(config, listener, message, disk_error)))
     except OSError as error:
-        raise SetupError(said) from error  # without file handles it cannot even wait
+        raise SetupError(message) from error  # Without free file descriptors, the node cannot even wait.
 
 
 def _restart() -> int:
-    """Replace this process by a new one under the same pid, so that its service manager keeps it; else an exit code.
+    """Re-execute this process, keeping its PID so that the service manager still tracks it.
 
-    Open files are closed by that. The shims of jobs stay its children, and the new process adopts them.
+    Return an exit code only if the exec fails. The exec closes all open files. Job shims remain children of the
+    process, and the new node reattaches to them.
     """
     command = [sys.executable, *sys.orig_argv[1:]]
     log.info("event=node_begins_anew pid=%d", os.getpid())
-    process_control.restore_open_files()  # jobs inherit the limit that the new process begins with
-    # Until the new process has set its own handler, the signal would end it.
+    process_control.restore_open_files()  # Jobs inherit the open-file limit that the new process starts with.
+    # Ignore SIGHUP, which would otherwise kill the new process before it installs its own handler.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        os.execv(sys.executable, command)  # noqa: S606 - the very command this process was started with
+        os.execv(sys.executable, command)  # noqa: S606 - the same command that started this process
     except OSError as error:
-        sys.stderr.write(f"ringrift-node: {sys.executable} cannot be started again: {error.strerror}\n")
+        sys.stderr.write(f"ringrift-node: cannot restart {sys.executable}: {error.strerror}\n")
         return EXIT_SETUP
 
 
 @contextlib.contextmanager
 def _data_dir(config: NodeConfig) -> Iterator[None]:
-    """Lock the data directory for this process, and give it its id on the first start. Raises SetupError."""
+    """Lock the data directory for this process, and store the node ID in it at the first start. Raises SetupError."""
     path = config.data_dir
-    with contextlib.ExitStack() as held:
+    with contextlib.ExitStack() as stack:
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            lock = held.enter_context((path / "lock").open("a+b"))
+            lock = stack.enter_context((path / "lock").open("a+b"))
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             make_private(path)
             recovery.finish(path)
             store_id(path, config.node_id)
         except BlockingIOError as error:
             raise SetupError(
-                f"the data directory {path} is in use by another node process; stop it, or give another --data-dir"
+                f"the data directory {path} is in use by another node process; stop it, or use a different --data-dir"
             ) from error
         except OSError as error:
-            trouble = trouble_with(path, error)
-            said = f"the data directory {path} cannot be used: {trouble}"
-            if trouble.is_full or _has_run(path):
-                raise SetupError(said) from trouble
-            # Most likely another directory is meant.
-            raise SetupError(f"{said}, or give another --data-dir") from error
+            disk_error = trouble_with(path, error)
+            message = f"the data directory {path} cannot be used: {disk_error}"
+            if disk_error.is_full or _has_run(path):
+                raise SetupError(message) from disk_error
+            # No node has used this directory before, so the path is probably wrong.
+            raise SetupError(f"{message}, or use a different --data-dir") from error
         yield
 
 
 def _has_run(data_dir: Path) -> bool:
-    """Whether a node has run on the data directory."""
+    """Return whether a node has used the data directory before."""
     try:
         return (data_dir / NODE_ID_FILE).is_file()
     except OSError:
@@ -141,48 +142,48 @@ def _has_run(data_dir: Path) -> bool:
 
 @contextlib.contextmanager
 def _listener(config: NodeConfig) -> Iterator[socket.socket]:
-    """The HTTP socket, opened before anything else starts. Raises SetupError."""
+    """Open the HTTP listening socket, before any other component starts. Raises SetupError."""
     family = socket.AF_INET6 if ":" in config.bind else socket.AF_INET
-    # asyncio turns Nagle's algorithm off only when the protocol is given; with it each small answer takes 40 ms more,
-    # until the client's delayed acknowledgement.
+    # asyncio disables Nagle's algorithm only if the protocol is specified. With Nagle's algorithm, each small response
+    # waits 40 ms for the client's delayed ACK.
     with socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             listener.bind((config.bind, config.port))
             listener.listen(BACKLOG)
         except (OSError, UnicodeError) as error:
-            reason = getattr(error, "strerror", None) or "it is no address"
-            fix = "end what uses it, or give another --port or --bind"
+            reason = getattr(error, "strerror", None) or "invalid address"
+            fix = "stop the process that uses the port, or set a different --port or --bind"
             if address_wait.is_missing_address(error):
                 fix = "--bind must be an address or name of this machine (`ip address` lists them)"
-            raise SetupError(f"port {config.port} on {config.bind} cannot be listened on ({reason}); {fix}") from error
+            raise SetupError(f"cannot listen on {config.bind} port {config.port} ({reason}); {fix}") from error
         listener.setblocking(False)
         yield listener
 
 
 async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
-    """Run the node in its role, and again in the next one when the cluster changes it. Raises SetupError."""
+    """Run the node, and start it again in the new role whenever the cluster changes its role. Raises SetupError."""
     role, learner_log = role_at_start(config), None
     while True:
-        # The server closes the socket it is given; connections that arrive in between wait for the next server.
-        own = listener.dup()
-        node = Node(config, own, role, learner_log)
+        # Duplicate the socket because the server closes it. New connections queue until the next server starts.
+        server_socket = listener.dup()
+        node = Node(config, server_socket, role, learner_log)
         try:
             code = await node.run()
         except Removed as removed:
-            # This voter was removed while it did not run.
+            # This voter was removed from the cluster while it was down.
             node.shutdown.next_role, code = NodeRole.FOLLOWER, 0
             log.warning("event=voter_removed detail=%s", removed)
         finally:
-            own.close()  # a node that could not start its server
+            server_socket.close()  # Needed if the node failed before its server started.
         shutdown = node.shutdown
         if shutdown.disk_trouble is not None:
             raise SetupError(shutdown.order.reason) from shutdown.disk_trouble
         if shutdown.next_role is None:
             if shutdown.jobs_left and not shutdown.restarts and sys.stderr.isatty():
                 sys.stderr.write(
-                    f"ringrift-node: running jobs go on ({shutdown.jobs_left}), and this node takes them over when it "
-                    "starts again. To end them, start it with --stop-jobs and press Ctrl-C\n"
+                    f"ringrift-node: jobs still running: {shutdown.jobs_left}. The node reattaches to them at its next "
+                    "start. To stop them, start the node with --stop-jobs and press Ctrl-C\n"
                 )
             return Exit(code, shutdown.restarts)
         log.warning("event=role_changed from=%s to=%s reason=%s", role, shutdown.next_role, shutdown.order.reason)
@@ -191,8 +192,8 @@ async def _serve(config: NodeConfig, listener: socket.socket) -> Exit:
             try:
                 log.warning("event=log_archived path=%s", archive_log(config.data_dir))
             except OSError as error:
-                trouble = trouble_with(config.data_dir, error)
+                disk_error = trouble_with(config.data_dir, error)
                 raise SetupError(
-                    f"the log of {config.node_id}, which is no voter any more, cannot be set aside in"
-                    f" {config.data_dir}: {trouble}"
-                ) from trouble
+                    f"cannot archive the Raft log of the removed voter {config.node_id} in"
+                    f" {config.data_dir}: {disk_error}"
+                ) from disk_error

@@ -1,8 +1,8 @@
-"""Whether a node is a voter, a follower or a learner. Its data directory takes precedence over its flags.
+"""Determines whether a node is a voter, a follower or a learner. The data directory takes precedence over flags.
 
-<data-dir>/raft/                 the log of a voter, or of a learner, which follows until it is made a voter
-<data-dir>/raft.removed-LOG/     a log that the cluster has removed: a follower
-neither                          a voter when --cluster names it, else a follower
+<data-dir>/raft/                 the Raft log of a voter, or of a learner that has not been promoted yet
+<data-dir>/raft.removed-LOG/     the archived Raft log of a removed voter; the node is a follower
+neither                          the node is a voter if --cluster lists it, otherwise a follower
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ _VOTERS_FILE = "voters.json"
 class NodeRole(StrEnum):
     VOTER = "voter"
     FOLLOWER = "follower"
-    #: a follower with a log of its own, which a leader brings up to date before it makes the node a voter
+    #: A follower with its own Raft log, which the leader brings up to date before promoting the node to voter.
     LEARNER = "learner"
 
 
 def role_at_start(config: NodeConfig) -> NodeRole:
-    """The role to start in. Raises RaftError when the log that decides it cannot be read."""
+    """Return the role in which the node starts. Raises RaftError if an existing Raft log cannot be read."""
     paths = DataDir(config.data_dir)
     with contextlib.suppress(JournalUnused):
         if paths.journal.exists():
@@ -53,7 +53,7 @@ def role_at_start(config: NodeConfig) -> NodeRole:
 
 
 def archive_log(data_dir: Path) -> Path:
-    """Rename the log of a voter that was removed; returns its new path. Raises OSError."""
+    """Rename the Raft directory of a removed voter and return its new path. Raises OSError."""
     paths = DataDir(data_dir)
     archive = data_dir / f"{_REMOVED}{_log_facts(paths).get('log_id', '')[:12]}"
     paths.raft.rename(archive)
@@ -70,56 +70,56 @@ def _log_facts(paths: DataDir) -> dict[str, str]:
 
 
 def raft_address(config: NodeConfig) -> str:
-    """Where other voters reach this node's log."""
-    own = next((m for m in config.voters if m.id == config.node_id), None)
-    return own.raft_address if own is not None else join_address(config.advertise_host, config.raft_port)
+    """Return the address at which other voters reach this node's Raft listener."""
+    own_entry = next((m for m in config.voters if m.id == config.node_id), None)
+    return own_entry.raft_address if own_entry is not None else join_address(config.advertise_host, config.raft_port)
 
 
 def save_voter_urls(data_dir: Path, urls: Mapping[str, str]) -> None:
-    """Store where the voters are: the flags of a removed voter may name nobody but itself. Raises OSError."""
+    """Save the voters' URLs, because a removed voter's --cluster may list only itself. Raises OSError."""
     write_atomically(data_dir / _VOTERS_FILE, msgspec.json.encode(dict(urls)))
 
 
 def known_voters(config: NodeConfig) -> dict[str, str]:
-    """URLs of the other voters, from the flags and from `save_voter_urls`. Raises SettingsError."""
-    kept: dict[str, str] = {}
+    """Return the URLs of the other voters, from --cluster and from `save_voter_urls`. Raises SettingsError."""
+    saved_urls: dict[str, str] = {}
     path = config.data_dir / _VOTERS_FILE
     try:
-        kept = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+        saved_urls = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
     except FileNotFoundError:
         pass
     except UNDECODABLE as error:
-        raise SettingsError(f"The list of voters {path} cannot be read ({error}); remove it.") from error
-    known = {**kept, **{m.id: m.url for m in config.voters}}
-    known.pop(config.node_id, None)
-    return known
+        raise SettingsError(f"Cannot read the saved voter list {path} ({error}); delete the file.") from error
+    urls = {**saved_urls, **{m.id: m.url for m in config.voters}}
+    urls.pop(config.node_id, None)
+    return urls
 
 
 def voters_to_follow(config: NodeConfig) -> dict[str, str]:
-    """The voters that a follower asks first; the log names the present ones. Raises SettingsError."""
-    known = known_voters(config)
-    if not known:
+    """Return the voters that a follower contacts until it learns the current voter list. Raises SettingsError."""
+    urls = known_voters(config)
+    if not urls:
         raise SettingsError(
-            f"This node is a follower, and --cluster names nobody but {config.node_id}; give the address of a voter."
+            f"This node is a follower, but --cluster lists only {config.node_id}; add the address of a voter."
         )
-    return known
+    return urls
 
 
 def voter_urls(replica: Replica, first: Iterable[Member]) -> dict[str, str]:
-    """URLs of the other voters: from the log, or from `first` before the log is known."""
-    state, own = replica.live_state(), replica.status().node_id
-    known = urls_in_log(state) or {m.id: m.url for m in first}
-    return {node: url for node, url in known.items() if node != own}
+    """Return the URLs of the other voters from the cluster state, or from `first` if the state is not known yet."""
+    state, own_id = replica.live_state(), replica.status().node_id
+    urls = urls_in_log(state) or {m.id: m.url for m in first}
+    return {node: url for node, url in urls.items() if node != own_id}
 
 
 def voter_config(config: NodeConfig, tls: Tls | None, *, joins: bool) -> VoterConfig:
-    """The settings of this node's log. `joins`: the cluster exists, so its log says who votes, not the flags."""
-    first = () if joins or config.node_id not in {m.id for m in config.voters} else config.voters
+    """Build this node's Raft configuration. If `joins` is true, the existing cluster's log defines the voters."""
+    initial_voters = () if joins or config.node_id not in {m.id for m in config.voters} else config.voters
     secret = config.cluster_secret.get_secret_value().encode() if config.cluster_secret else None
     return VoterConfig(
         node_id=config.node_id,
-        voters={m.id: m.raft_address for m in first},
-        urls={m.id: m.url for m in first},
+        voters={m.id: m.raft_address for m in initial_voters},
+        urls={m.id: m.url for m in initial_voters},
         elsewhere={m.id: m.raft_address for m in config.voters},
         data_dir=config.data_dir,
         bind=join_address(config.bind, config.raft_port),
@@ -132,15 +132,15 @@ def voter_config(config: NodeConfig, tls: Tls | None, *, joins: bool) -> VoterCo
     )
 
 
-#: a follower ends when the cluster has counted it as a voter, by a log that it does not have, for this long
+#: A follower shuts down if the cluster has listed it as a voter for this long while its Raft log is missing.
 LOST_LOG_S = 10.0
 
 
 class LearnerLog:
-    """The log of a learner: a leader brings it up to date, and then makes the node a voter."""
+    """The Raft replica of a learner. The leader brings it up to date and then promotes the node to voter."""
 
     def __init__(self, config: NodeConfig, log: RaftReplica | None = None) -> None:
-        """`log` is the running log of a learner that has become a voter."""
+        """Create the holder. `log` is the running Raft replica of a learner that was promoted to voter."""
         self._config = config
         self._starting = asyncio.Lock()
         self._lost_since_s: float | None = None
@@ -148,61 +148,61 @@ class LearnerLog:
 
     @property
     def is_voter(self) -> bool:
-        """Whether the cluster has made the node a voter."""
+        """Whether the cluster has promoted the node to voter."""
         return self.log is not None and self.log.is_voter
 
     async def start(self, tls: Tls | None) -> RaftReplica:
-        """Create the log, or open the one on disk, also after it halted. Raises ChangeRefused."""
+        """Start the Raft replica, or restart it if it has halted, creating the log if needed. Raises ChangeRefused."""
         async with self._starting:
             if self.log is None or self.log.status().halted is not None:
                 try:
                     self.log = await asyncio.to_thread(RaftReplica.start, voter_config(self._config, tls, joins=True))
                 except RaftError as error:
-                    raise ChangeRefused(f"{self._config.node_id} cannot begin a log: {error}") from error
+                    raise ChangeRefused(f"{self._config.node_id} cannot start its Raft log: {error}") from error
             return self.log
 
     def take(self) -> RaftReplica | None:
-        """Hand the running log over to the voter that the node has become."""
+        """Return the running Raft replica and give up ownership of it, so that the promoted voter can use it."""
         log, self.log = self.log, None
         return log
 
     async def learn(self, follower: FollowerReplica, tls: Tls | None, *, joined: bool) -> Learner:
-        """Start the log of a node that may become a voter. `joined`: the node has a join token's rights only.
+        """Check that this node can become a voter, and start its Raft replica. Raises ChangeRefused.
 
-        Raises ChangeRefused.
+        `joined` is true if the node has only the permissions granted by a join token.
         """
         config = self._config
-        now = follower.status()
-        if not now.ready:
+        status = follower.status()
+        if not status.ready:
             raise ChangeRefused(
-                f"{config.node_id} has not caught up on the feed (it is at entry {now.applied} of {now.commit})"
+                f"{config.node_id} has not caught up with the Raft log (entry {status.applied} of {status.commit})"
             )
         if joined:
             raise ChangeRefused(
-                f"{config.node_id} joined with a join token, which makes no voters; start it with --auth-token-file"
+                f"{config.node_id} joined with a join token and cannot become a voter; start it with --auth-token-file"
             )
         certificate = tls.facts if tls is not None else None
         if tls is not None and (certificate is None or not certificate.voter):
             raise ChangeRefused(
-                f"the certificate of {config.node_id} is not a voter's; give it one "
+                f"{config.node_id} does not have a voter certificate; issue one "
                 f"(`ringrift-node certs issue {config.node_id} --voter`)"
             )
         if tls is None and config.cluster_secret is None and not is_loopback(config.bind):
             raise ChangeRefused(
-                f"{config.node_id} has no cluster secret to know the voters by; start it with --cluster-secret-file"
+                f"{config.node_id} needs a cluster secret to authenticate voters; start it with --cluster-secret-file"
             )
         log = await self.start(tls)
         return Learner(raft_address(config), config.url, log.log_id)
 
     def is_lost(self, follower: FollowerReplica, now_s: float) -> bool:
-        """Whether the cluster counts this node as a voter by a log that is not here.
+        """Return whether the cluster lists this node as a voter although the corresponding Raft log is missing.
 
-        A follower's state may be older than the removal of a voter, so this must hold for a while.
+        The condition must hold for `LOST_LOG_S`, because a follower's state may predate the removal of the voter.
         """
         state, node = follower.live_state(), self._config.node_id
         voters = state.voters.voters if state is not None and follower.status().ready else ()
-        own = next((voter for voter in voters if voter.node == node), None)
-        if own is None or own.log_id == (self.log.log_id if self.log is not None else ""):
+        own_entry = next((voter for voter in voters if voter.node == node), None)
+        if own_entry is None or own_entry.log_id == (self.log.log_id if self.log is not None else ""):
             self._lost_since_s = None
             return False
         if self._lost_since_s is None:

@@ -1,7 +1,7 @@
 """Certificates, TLS and secrets.
 
-certs         makes the authority and the certificates of its nodes
-tls           uses them, follows their files, and warns of their end
-trust         trust in the authority, for commands that start quickly
-secret_text   the text of tokens and secrets
+certs         creates the certificate authority (CA) and issues node certificates
+tls           builds TLS contexts, reloads changed files, and warns before a certificate expires
+trust         a minimal TLS client context, for CLI commands that must start quickly
+secret_text   cleans, generates and hashes tokens and secrets
 """

@@ -1,10 +1,10 @@
-"""A small certificate authority: one key for a cluster, one certificate for each node (X.509, ECDSA P-256).
+"""A small certificate authority (CA) with one key per cluster and one certificate per node (X.509, ECDSA P-256).
 
-A certificate names its node as a URI, `urn:ringrift:voter:ID` or `urn:ringrift:node:ID`, which voters check, and the
-hosts under which others reach it, which HTTP clients check.
+A certificate identifies its node by a URI, `urn:ringrift:voter:ID` or `urn:ringrift:node:ID`, which voters verify. It
+also lists the node's host names, which HTTP clients verify.
 
-Revoked certificates are on a list that the authority signs (RFC 5280), in `ca.crl` beside `ca.crt`. A list is valid
-until a newer one of the same authority replaces it, so one that nobody renews locks no node out.
+The CA signs a certificate revocation list (CRL, RFC 5280), stored as `ca.crl` next to `ca.crt`. A CRL stays valid until
+a newer CRL from the same CA replaces it, so failing to renew it does not lock out any node.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from msgspec import Struct
 from executors.text import files as text_files
 
 _VOTER, _NODE = "urn:ringrift:voter:", "urn:ringrift:node:"
-#: so that a machine whose clock is a little behind accepts a new certificate
+#: Certificates are backdated so that a machine whose clock is slightly behind accepts them.
 BACKDATED = dt.timedelta(minutes=10)
-#: every certificate is valid for requests from the node's own machine
+#: Hosts included in every certificate, so that it is valid for requests from the node's own machine.
 LOCAL = ("localhost", "127.0.0.1", "::1")
 
 
 class CertificateError(Exception):
-    """Why a file is not a certificate or key of this authority, in one sentence."""
+    """A certificate, key or revocation list is invalid or does not belong to this CA."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +46,11 @@ class KeyPair:
 
 
 class CertificateInfo(Struct, frozen=True):
-    """What a certificate says. Times are UTC, ISO 8601."""
+    """The contents of a certificate. Times are in UTC, in ISO 8601 format."""
 
     subject: str
     issuer: str
-    #: empty on an authority
+    #: Empty for a CA certificate.
     node_id: str
     voter: bool
     authority: bool
@@ -59,20 +59,23 @@ class CertificateInfo(Struct, frozen=True):
     not_after: str
     days_left: int
     sha256: str
-    #: in hex, as `certs revoke` takes it
+    #: In hexadecimal, as `certs revoke` expects it.
     serial: str
 
 
 def identity(uris: Sequence[str]) -> tuple[str, bool] | None:
-    """(node id, whether it is a voter) from the URIs of a certificate; None when they name no node, or two."""
-    named = [
-        (unquote(uri[len(mark) :]), mark == _VOTER) for uri in uris for mark in (_VOTER, _NODE) if uri.startswith(mark)
+    """Return (node ID, is voter) from a certificate's URIs, or None unless they identify exactly one node."""
+    identities = [
+        (unquote(uri[len(prefix) :]), prefix == _VOTER)
+        for uri in uris
+        for prefix in (_VOTER, _NODE)
+        if uri.startswith(prefix)
     ]
-    return named[0] if len(named) == 1 else None
+    return identities[0] if len(identities) == 1 else None
 
 
 def make_authority(name: str, now: dt.datetime, days: int) -> KeyPair:
-    """A new authority, which can sign certificates of nodes but no further authorities."""
+    """Create a CA that can sign node certificates but not intermediate CAs."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     return _pair(_authority_builder(subject, key, now, days).sign(key, hashes.SHA256()), key)
@@ -89,13 +92,13 @@ def _authority_builder(
 
 
 def for_browsers(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> bytes:
-    """A second certificate of an authority (PEM), by which it can vouch for these hosts alone.
+    """Return a name-constrained copy of the CA certificate (PEM) that is valid only for `hosts`.
 
-    Whoever imports it trusts the certificates of nodes at these hosts, and none for any other site.
+    A browser that imports this certificate trusts node certificates for these hosts, but not for any other site.
     """
     issuer, signer = authority_of(authority)
     days = (issuer.not_valid_after_utc - now).days
-    # A kind of name that is not in the list would be free, so there is always one of each.
+    # A name type without constraints is unrestricted, so `LOCAL` ensures that both DNS names and IPs are listed.
     allowed = [_subtree(host) for host in dict.fromkeys((*hosts, *LOCAL))]
     cert = (
         _authority_builder(issuer.subject, signer, now, days)
@@ -109,7 +112,7 @@ def for_browsers(authority: KeyPair, hosts: Sequence[str], now: dt.datetime) -> 
 def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[str]:
     """Return the hosts that a certificate from `for_browsers` does not list. Raises CertificateError.
 
-    Browsers refuse a certificate under all of its names if one of them is not permitted (RFC 5280, 4.2.1.10).
+    If any name in a certificate is not permitted, browsers reject it for all of its names (RFC 5280, 4.2.1.10).
     """
     for extension in _load(browser_authority).extensions:
         if isinstance(extension.value, x509.NameConstraints):
@@ -118,13 +121,13 @@ def hosts_not_permitted(browser_authority: bytes, hosts: Sequence[str]) -> list[
 
 
 def _subtree(host: str) -> x509.GeneralName:
-    """A host as the only one of its kind that is allowed, but for those below its name."""
+    """Return a name constraint that permits a single IP address, or a host name and its subdomains."""
     name = _host(host.removeprefix("*."))
     return x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
 
 
 def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], now: dt.datetime, days: int) -> KeyPair:
-    """A new key and certificate for one node. Raises CertificateError."""
+    """Generate a key and issue a certificate for a node. Raises CertificateError."""
     issuer, signer = authority_of(authority)
     key = ec.generate_private_key(ec.SECP256R1())
     uri = (_VOTER if voter else _NODE) + quote(node_id, safe="")
@@ -145,12 +148,12 @@ def issue(authority: KeyPair, node_id: str, voter: bool, hosts: Sequence[str], n
 
 
 def authority_of(pair: KeyPair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """An authority that may sign. Raises CertificateError when it may not, or its files do not fit together."""
+    """Load a CA's certificate and key. Raises CertificateError if the certificate is not a CA's or the key differs."""
     issuer, signer = _load(pair.cert), _load_key(pair.key)
     if not _is_authority(issuer):
-        raise CertificateError("ca.crt is no authority's certificate; put the authority's own back")
+        raise CertificateError("ca.crt is not a CA certificate; restore the original CA certificate")
     if signer.public_key() != issuer.public_key():
-        raise CertificateError("the authority's key does not belong to its certificate")
+        raise CertificateError("the CA key does not match the CA certificate")
     return issuer, signer
 
 
@@ -159,45 +162,45 @@ def _is_authority(cert: x509.Certificate) -> bool:
 
 
 def read_certificate(cert: bytes, now: dt.datetime) -> CertificateInfo:
-    """What the first certificate of a PEM text says. Raises CertificateError."""
-    found = _load(cert)
+    """Parse the first certificate in PEM data. Raises CertificateError."""
+    certificate = _load(cert)
     names: list[str] = []
     uris: list[str] = []
-    for extension in found.extensions:
+    for extension in certificate.extensions:
         if isinstance(extension.value, x509.SubjectAlternativeName):
             uris = extension.value.get_values_for_type(x509.UniformResourceIdentifier)
             names += extension.value.get_values_for_type(x509.DNSName)
             names += map(str, extension.value.get_values_for_type(x509.IPAddress))
     node = identity(uris)
     return CertificateInfo(
-        subject=found.subject.rfc4514_string(),
-        issuer=found.issuer.rfc4514_string(),
+        subject=certificate.subject.rfc4514_string(),
+        issuer=certificate.issuer.rfc4514_string(),
         node_id=node[0] if node else "",
         voter=node is not None and node[1],
-        authority=_is_authority(found),
+        authority=_is_authority(certificate),
         hosts=tuple(names),
-        not_before=found.not_valid_before_utc.isoformat(),
-        not_after=found.not_valid_after_utc.isoformat(),
-        days_left=(found.not_valid_after_utc - now).days,
-        sha256=found.fingerprint(hashes.SHA256()).hex(),
-        serial=f"{found.serial_number:x}",
+        not_before=certificate.not_valid_before_utc.isoformat(),
+        not_after=certificate.not_valid_after_utc.isoformat(),
+        days_left=(certificate.not_valid_after_utc - now).days,
+        sha256=certificate.fingerprint(hashes.SHA256()).hex(),
+        serial=f"{certificate.serial_number:x}",
     )
 
 
 def why_invalid(cert: bytes, authorities: bytes, now: dt.datetime) -> str:
-    """Why nodes that trust `authorities` refuse the first certificate of a PEM text; empty when they accept it.
+    """Return why nodes that trust `authorities` would reject the first certificate in `cert`, or an empty string.
 
-    It must be signed by an authority or by another certificate in its own file. Raises CertificateError.
+    The certificate must be signed by a trusted CA or by another certificate in the same file. Raises CertificateError.
     """
-    own = _load(cert)
-    if now >= own.not_valid_after_utc:
-        return f"it ended at {own.not_valid_after_utc.isoformat()}"
-    if now < own.not_valid_before_utc:
-        return f"it begins at {own.not_valid_before_utc.isoformat()} only; is this machine's clock right?"
+    certificate = _load(cert)
+    if now >= certificate.not_valid_after_utc:
+        return f"it expired at {certificate.not_valid_after_utc.isoformat()}"
+    if now < certificate.not_valid_before_utc:
+        return f"it is not valid until {certificate.not_valid_before_utc.isoformat()}; check this machine's clock"
     signers = [*x509.load_pem_x509_certificates(authorities), *x509.load_pem_x509_certificates(cert)[1:]]
-    if any(_signed_by(own, signer) for signer in signers):
+    if any(_signed_by(certificate, signer) for signer in signers):
         return ""
-    return f"no authority that is trusted here has signed it (it names {own.issuer.rfc4514_string()})"
+    return f"it is not signed by a trusted CA (its issuer is {certificate.issuer.rfc4514_string()})"
 
 
 def _signed_by(cert: x509.Certificate, signer: x509.Certificate) -> bool:
@@ -249,13 +252,13 @@ def _host(host: str) -> x509.GeneralName:
 
 
 def format_hint(data: bytes) -> str:
-    """Why a file with a certificate or key is no PEM file, as the end of a sentence; empty when unknown."""
+    """Return an error message suffix that explains why a certificate or key is not valid PEM, or an empty string."""
     if data.startswith(b"\x30\x82"):
-        return "; it is in binary form (DER), so convert it to PEM with openssl"
+        return "; the file is in binary (DER) format, so convert it to PEM with openssl"
     if b"-----BEGIN" not in data and "-----BEGIN" in text_files.decode(data, "replace"):
-        return "; it is saved in UTF-16, so save it as UTF-8"
+        return "; the file is encoded as UTF-16, so save it as UTF-8"
     if b"\r" in data and b"\n" not in data:
-        return "; its line ends are those of old Macs, so save it with others"
+        return "; the file has classic Mac (CR) line endings, so convert them to LF"
     return ""
 
 
@@ -263,17 +266,17 @@ def _load(cert: bytes) -> x509.Certificate:
     try:
         return x509.load_pem_x509_certificate(cert)
     except ValueError as error:
-        raise CertificateError(f"it holds no PEM certificate{format_hint(cert)}") from error
+        raise CertificateError(f"the file does not contain a PEM certificate{format_hint(cert)}") from error
 
 
 def _load_key(key: bytes) -> ec.EllipticCurvePrivateKey:
     try:
-        found = serialization.load_pem_private_key(key, password=None)
+        private_key = serialization.load_pem_private_key(key, password=None)
     except (ValueError, TypeError) as error:
-        raise CertificateError(f"it holds no unencrypted PEM key{format_hint(key)}") from error
-    if not isinstance(found, ec.EllipticCurvePrivateKey):
-        raise CertificateError("the authority's key is not an elliptic curve key")
-    return found
+        raise CertificateError(f"the file does not contain an unencrypted PEM key{format_hint(key)}") from error
+    if not isinstance(private_key, ec.EllipticCurvePrivateKey):
+        raise CertificateError("the CA key is not an elliptic curve key")
+    return private_key
 
 
 def _pair(cert: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> KeyPair:
@@ -287,7 +290,7 @@ _BLOCK = re.compile(rb"-----BEGIN X509 CRL-----.+?-----END X509 CRL-----", re.DO
 
 
 class RevocationReason(StrEnum):
-    """The reasons of X.509 for revoking a certificate."""
+    """X.509 reason codes for revoking a certificate."""
 
     UNSPECIFIED = "unspecified"
     KEY_COMPROMISE = "key-compromise"
@@ -305,87 +308,87 @@ _FLAGS = {
 
 @dataclass(frozen=True, slots=True)
 class Revocations:
-    """The revocation lists of one file. `numbers` has the number of each list, by its authority's fingerprint."""
+    """The revocation lists (CRLs) in one file. `numbers` maps each CA's fingerprint to the number of its CRL."""
 
-    #: issuer (RFC 4514) and serial number (hex)
+    #: The issuer (RFC 4514) and hexadecimal serial number of each revoked certificate.
     certificates: frozenset[tuple[str, str]] = frozenset()
     numbers: Mapping[bytes, int] = field(default_factory=dict)
-    #: the authorities by which the file was read
+    #: Fingerprints of the CAs that were trusted when the file was read.
     trusted: frozenset[bytes] = frozenset()
-    #: there is a file, but no trusted authority has signed a list in it
+    #: True if the file exists but contains no CRL signed by a trusted CA.
     foreign: bool = False
 
     def names(self, certificate: bytes) -> bool:
-        """Whether a certificate (DER) is revoked."""
+        """Return whether a DER-encoded certificate is revoked."""
         if not self.certificates:
             return False
-        shown = x509.load_der_x509_certificate(certificate)
-        return (shown.issuer.rfc4514_string(), f"{shown.serial_number:x}") in self.certificates
+        parsed = x509.load_der_x509_certificate(certificate)
+        return (parsed.issuer.rfc4514_string(), f"{parsed.serial_number:x}") in self.certificates
 
-    def has(self, said: CertificateInfo) -> bool:
-        """Whether this certificate is revoked."""
-        return (said.issuer, said.serial) in self.certificates
+    def has(self, certificate: CertificateInfo) -> bool:
+        """Return whether the certificate is revoked."""
+        return (certificate.issuer, certificate.serial) in self.certificates
 
     def falls_behind(self, before: Revocations) -> bool:
-        """Whether an authority that is still trusted has an older list here than in `before`, or none."""
+        """Return whether the CRL of a CA that is still trusted is missing, or older than in `before`."""
         return any(key in self.trusted and self.numbers.get(key, -1) < number for key, number in before.numbers.items())
 
 
 def read_revocations(text: bytes, authorities: bytes) -> Revocations:
-    """The lists of a PEM text that the given authorities (PEM) have signed; others are ignored.
+    """Parse the CRLs in PEM data, ignoring those that are not signed by one of `authorities` (PEM).
 
-    Raises CertificateError when there is no list, or one cannot be read.
+    Raises CertificateError if the data contains no CRL or a corrupt CRL.
     """
     trusted = x509.load_pem_x509_certificates(authorities)
     certificates: set[tuple[str, str]] = set()
     numbers: dict[bytes, int] = {}
     blocks = _BLOCK.findall(text)
     if not blocks:
-        raise CertificateError("it holds no list of revoked certificates")
+        raise CertificateError("the file does not contain a certificate revocation list")
     for block in blocks:
         try:
-            found = x509.load_pem_x509_crl(block)
-            signer = next((one for one in trusted if _list_signed_by(found, one)), None)
+            crl = x509.load_pem_x509_crl(block)
+            signer = next((authority for authority in trusted if _list_signed_by(crl, authority)), None)
             if signer is None:
                 continue
-            certificates.update((found.issuer.rfc4514_string(), f"{entry.serial_number:x}") for entry in found)
+            certificates.update((crl.issuer.rfc4514_string(), f"{entry.serial_number:x}") for entry in crl)
             key = signer.fingerprint(hashes.SHA256())
-            numbers[key] = max(numbers.get(key, 0), _number(found))
+            numbers[key] = max(numbers.get(key, 0), _number(crl))
         except ValueError as error:
-            raise CertificateError(f"it holds a damaged list of revoked certificates ({error})") from error
-    known = frozenset(one.fingerprint(hashes.SHA256()) for one in trusted)
-    return Revocations(frozenset(certificates), numbers, known, foreign=not numbers)
+            raise CertificateError(f"the file contains a corrupt certificate revocation list ({error})") from error
+    fingerprints = frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted)
+    return Revocations(frozenset(certificates), numbers, fingerprints, foreign=not numbers)
 
 
 def no_revocations(authorities: bytes) -> Revocations:
-    """For a node without a revocation list."""
+    """Return an empty `Revocations`, for a node that has no CRL file."""
     trusted = x509.load_pem_x509_certificates(authorities)
-    return Revocations(trusted=frozenset(one.fingerprint(hashes.SHA256()) for one in trusted))
+    return Revocations(trusted=frozenset(authority.fingerprint(hashes.SHA256()) for authority in trusted))
 
 
 def revoke(
     authority: KeyPair, before: bytes | None, serials: Collection[int], reason: RevocationReason, now: dt.datetime
 ) -> bytes:
-    """The authority's next list (PEM): the entries of `before` (PEM) and `serials`. Raises CertificateError."""
+    """Return the CA's next CRL (PEM), with the entries of the CRL `before` plus `serials`. Raises CertificateError."""
     issuer, signer = authority_of(authority)
     entries: dict[int, x509.RevokedCertificate] = {}
     number = 0
     if before is not None:
         try:
-            old = x509.load_pem_x509_crl(before)
+            previous_crl = x509.load_pem_x509_crl(before)
         except ValueError as error:
-            raise CertificateError("it holds no list of revoked certificates") from error
-        if not _list_signed_by(old, issuer):
-            raise CertificateError("it holds a list that this authority has not signed")
-        number = _number(old)
-        entries = {entry.serial_number: entry for entry in old}
+            raise CertificateError("the file does not contain a certificate revocation list") from error
+        if not _list_signed_by(previous_crl, issuer):
+            raise CertificateError("the revocation list was not signed by this CA")
+        number = _number(previous_crl)
+        entries = {entry.serial_number: entry for entry in previous_crl}
     for serial in serials:
         if serial not in entries:
             entry = x509.RevokedCertificateBuilder().serial_number(serial).revocation_date(now)
             if reason is not RevocationReason.UNSPECIFIED:
                 entry = entry.add_extension(x509.CRLReason(_FLAGS[reason]), critical=False)
             entries[serial] = entry.build()
-    made = (
+    builder = (
         x509.CertificateRevocationListBuilder()
         .issuer_name(issuer.subject)
         .last_update(now)
@@ -393,24 +396,24 @@ def revoke(
         .add_extension(x509.CRLNumber(number + 1), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     )
-    for one in entries.values():
-        made = made.add_revoked_certificate(one)
-    return made.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+    for revoked in entries.values():
+        builder = builder.add_revoked_certificate(revoked)
+    return builder.sign(signer, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
 
 def serials(text: bytes) -> frozenset[int]:
-    """The serial numbers on a list (PEM). Raises CertificateError."""
+    """Return the serial numbers in a CRL (PEM). Raises CertificateError."""
     try:
         return frozenset(entry.serial_number for entry in x509.load_pem_x509_crl(text))
     except ValueError as error:
-        raise CertificateError("it holds no list of revoked certificates") from error
+        raise CertificateError("the file does not contain a certificate revocation list") from error
 
 
-def _list_signed_by(found: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
+def _list_signed_by(crl: x509.CertificateRevocationList, signer: x509.Certificate) -> bool:
     key = signer.public_key()
-    return found.issuer == signer.subject and found.is_signature_valid(key)  # type: ignore[arg-type]
+    return crl.issuer == signer.subject and crl.is_signature_valid(key)  # type: ignore[arg-type]
 
 
-def _number(found: x509.CertificateRevocationList) -> int:
-    numbers = [e.value.crl_number for e in found.extensions if isinstance(e.value, x509.CRLNumber)]
+def _number(crl: x509.CertificateRevocationList) -> int:
+    numbers = [e.value.crl_number for e in crl.extensions if isinstance(e.value, x509.CRLNumber)]
     return numbers[0] if numbers else 0

@@ -1,45 +1,46 @@
-"""The text of tokens and secrets: cleaned of invisible characters, drawn at random, and hashed.
+"""Cleans, generates and hashes tokens and secrets.
 
-Every command cleans its token, and none draws or hashes one, so only these functions import what that needs.
+Every CLI command imports this module to clean its token. To keep startup fast, `secrets` and `hashlib` are imported
+only in the functions that use them.
 """
 
 from __future__ import annotations
 
 import unicodedata
 
-#: categories of characters that editors and shells leave around a value: line ends, byte order marks, blanks
+#: Unicode categories of characters that editors and shells leave around a value: newlines, byte order marks, spaces.
 INVISIBLE = ("Cc", "Cf", "Zs", "Zl", "Zp")
 
 
-class UnusableSecret(ValueError):  # noqa: N818 - an answer
-    """Why a token or secret cannot be used; the text never shows it."""
+class UnusableSecret(ValueError):  # noqa: N818 - an expected outcome
+    """A token or secret is invalid. The message never includes the secret."""
 
 
 def clean_secret(text: str) -> str:
-    """The text between its first and its last visible character. Raises UnusableSecret."""
-    visible = [place for place, one in enumerate(text) if unicodedata.category(one) not in INVISIBLE]
+    """Strip leading and trailing invisible characters. Raises UnusableSecret if nothing remains."""
+    visible = [index for index, character in enumerate(text) if unicodedata.category(character) not in INVISIBLE]
     if not visible:
-        raise UnusableSecret("it is empty")
+        raise UnusableSecret("the value is empty")
     return text[visible[0] : visible[-1] + 1]
 
 
 def clean_token(text: str) -> str:
-    """The same for a token, which must fit into the header of a request. Raises UnusableSecret."""
-    found = clean_secret(text)
-    if not found.replace("\t", " ").isprintable():
+    """Clean a token like `clean_secret`, and check that it is valid in an HTTP header. Raises UnusableSecret."""
+    token = clean_secret(text)
+    if not token.replace("\t", " ").isprintable():
         raise UnusableSecret(
-            "it has a line break or another invisible character in the middle, which no request can carry;"
-            " write the token as one line"
+            "the token contains a line break or another invisible character, which is not allowed in an HTTP header;"
+            " write the token on a single line"
         )
-    return found
+    return token
 
 
-#: makes a secret recognisable where it was pasted by mistake
+#: This prefix makes a secret recognizable if it is pasted somewhere by mistake.
 PREFIX = "rrt_"
 
 
 def fresh_secret() -> str:
-    """256 random bits as text."""
+    """Generate a secret with 256 random bits."""
     import secrets
 
     return PREFIX + secrets.token_urlsafe(32)

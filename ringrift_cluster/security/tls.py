@@ -1,12 +1,12 @@
-"""TLS contexts of one node, which follow their files while the node runs.
+"""A node's TLS contexts, which are reloaded when their files change.
 
-    http_server                 this node's certificate; clients authenticate with tokens
-    http_client                 trusts the cluster's authority only
-    link_server, link_client    between voters; both ends need a voter's certificate
+    http_server                 presents this node's certificate; clients authenticate with tokens
+    http_client                 trusts only the cluster's CA
+    link_server, link_client    used between voters; both ends need a voter certificate
 
-New handshakes use the new files. Open connections go on, except those whose other end has a certificate that was
-revoked (`ca.crl` beside `ca.crt`): OpenSSL checks certificates in handshakes only, so that is checked here on each read
-and write. Files that do not fit together, such as a new certificate before its key, are not used until they do.
+New handshakes use the reloaded files. Existing connections stay open unless the remote certificate has been revoked in
+`ca.crl`, next to `ca.crt`. OpenSSL checks certificates only during the handshake, so this module checks for revocation
+on every read and write. Inconsistent files, such as a new certificate with the old key, are ignored until they match.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from ringrift_cluster.security.trust import revocation_list_path
 
 log = logging.getLogger("ringrift.tls")
 
-#: how often the files are checked for changes
+#: Interval at which the files are checked for changes.
 CHECK_S = 2.0
-#: days before the end of a certificate from which on it is warned of
+#: Number of days before a certificate expires at which warnings start.
 WARNING_DAYS = 21
 
 
 class TlsError(Exception):
-    """Why the files cannot be used, in one sentence."""
+    """The TLS files cannot be used. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """PEM files. Without a certificate the node is a client only: it verifies others and serves plain HTTP."""
+    """Paths of the PEM files. A node without a certificate uses TLS only as a client and serves plain HTTP."""
 
     ca: Path
     cert: Path | None = None
@@ -57,20 +57,20 @@ class TlsFiles:
 
 @dataclass(slots=True)
 class _Current:
-    """The revocations that all contexts of one node share."""
+    """A mutable reference to the current revocations, shared by all TLS contexts of a node."""
 
     revocations: certs.Revocations
 
 
 class _RevocationCheck:
-    """Mixin of SSLObject and SSLSocket: the connection fails when the certificate of its other end is revoked."""
+    """A mixin for SSLObject and SSLSocket that fails the connection if the remote certificate is revoked."""
 
     _seen: certs.Revocations | None = None
 
     def do_handshake(self, *args: Any) -> None:
         super().do_handshake(*args)  # type: ignore[misc]
         if self._is_revoked():
-            raise ssl.SSLCertVerificationError("the certificate that was shown is revoked")
+            raise ssl.SSLCertVerificationError("the remote certificate is revoked")
 
     def read(self, *args: Any) -> Any:
         self._check()
@@ -81,32 +81,32 @@ class _RevocationCheck:
         return super().write(data)  # type: ignore[misc, no-any-return]
 
     def _is_revoked(self) -> bool:
-        """Looks the certificate up once for each list; otherwise this is one comparison."""
-        now: certs.Revocations = self.context.current.revocations  # type: ignore[attr-defined]
-        if now is self._seen:
+        """Return whether the remote certificate is revoked. The result is cached until the revocations change."""
+        revocations: certs.Revocations = self.context.current.revocations  # type: ignore[attr-defined]
+        if revocations is self._seen:
             return False
-        shown = self.getpeercert(True)  # type: ignore[attr-defined]
-        if shown and now.names(shown):
+        peer_certificate = self.getpeercert(True)  # type: ignore[attr-defined]
+        if peer_certificate and revocations.names(peer_certificate):
             return True
-        self._seen = now
+        self._seen = revocations
         return False
 
     def _check(self) -> None:
         if self._seen is not None and self._is_revoked():
             log.warning('event=tls_ended peer=%s reason="its certificate is revoked"', (peer_identity(self) or "?")[0])  # type: ignore[arg-type]
-            raise _RevokedError("the certificate of the other end is revoked")
+            raise _RevokedError("the remote certificate is revoked")
 
 
 class _RevokedError(ConnectionError, anyio.BrokenResourceError):
-    """Both what asyncio and blocking clients take for a broken connection, and what httpx does."""
+    """An error that asyncio, blocking clients and httpx all treat as a broken connection."""
 
 
 class _Object(_RevocationCheck, ssl.SSLObject):
-    """For asyncio."""
+    """An SSLObject with revocation checks, used by asyncio."""
 
 
 class _Socket(_RevocationCheck, ssl.SSLSocket):
-    """For blocking clients; `recv` calls `read`."""
+    """An SSLSocket with revocation checks, used by blocking clients. `recv` is covered because it calls `read`."""
 
     def send(self, *args: Any) -> int:
         self._check()
@@ -127,40 +127,40 @@ class _Context(ssl.SSLContext):
 
 
 def peer_identity(peer: ssl.SSLObject | ssl.SSLSocket | None) -> tuple[str, bool] | None:
-    """(node id, whether it is a voter) from the certificate of the other end of a connection."""
-    shown = peer.getpeercert() if peer is not None else None
-    names = shown.get("subjectAltName", ()) if shown else ()
+    """Return (node ID, is voter) from the remote certificate of a connection, or None."""
+    certificate = peer.getpeercert() if peer is not None else None
+    names = certificate.get("subjectAltName", ()) if certificate else ()
     return identity([str(name[1]) for name in names if name[0] == "URI"])
 
 
 def client_context(ca: Path) -> ssl.SSLContext:
-    """For HTTP clients of the cluster; its list of revoked certificates is read once. Raises TlsError."""
+    """Create a TLS context for HTTP clients of the cluster. The revocation list is read once. Raises TlsError."""
     return _client(ca, _Current(_read_revocations(ca)))
 
 
 class ReloadedContext(ssl.SSLContext):
-    """Gives each new connection the current context. A context that was changed in place would keep old authorities."""
+    """Delegates each new connection to a replaceable context. Updating a context in place would keep its old CAs."""
 
     now: ssl.SSLContext
 
     @classmethod
     def over(cls, now: ssl.SSLContext) -> ReloadedContext:
-        made = cls(now.protocol)
-        made.now = now
-        return made
+        wrapper = cls(now.protocol)
+        wrapper.now = now
+        return wrapper
 
-    def wrap_bio(self, *args: Any, **more: Any) -> ssl.SSLObject:
-        return self.now.wrap_bio(*args, **more)
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        return self.now.wrap_bio(*args, **kwargs)
 
-    def wrap_socket(self, *args: Any, **more: Any) -> ssl.SSLSocket:
-        return self.now.wrap_socket(*args, **more)
+    def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        return self.now.wrap_socket(*args, **kwargs)
 
 
 class Tls:
-    """The contexts of a node and the files behind them."""
+    """A node's TLS contexts and the files from which they are loaded."""
 
     def __init__(self, files: TlsFiles) -> None:
-        """Raises TlsError."""
+        """Load the TLS files. Raises TlsError."""
         self.files = files
         self._current = _Current(_read_revocations(files.ca))
         self.http_client = ReloadedContext.over(_client(files.ca, self._current))
@@ -169,7 +169,7 @@ class Tls:
         self._links: tuple[ssl.SSLContext, ssl.SSLContext] | None = None
         self._seen = self._signature()
         self._refused = self._seen
-        #: what is wrong with the files; empty when nothing is
+        #: The current problem with the TLS files, or empty.
         self._trouble = ""
         if files.cert is not None:
             self._links = self._make_links()
@@ -180,53 +180,53 @@ class Tls:
 
     @property
     def complaint(self) -> str:
-        """What is wrong with the files, or will be soon, for whoever looks; empty when nothing is."""
+        """A message about a problem with the TLS files or an upcoming certificate expiry, or an empty string."""
         if self._trouble or self.facts is None:
             return self._trouble
         return end_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC))
 
-    # The consensus thread uses these, so both are replaced in one step.
+    # The consensus thread uses the next two contexts, so they are replaced together atomically.
 
     def link_server(self) -> ssl.SSLContext:
-        """For the voter that accepts a link."""
+        """Return the context for incoming connections from other voters."""
         assert self._links is not None
         return self._links[0]
 
     def link_client(self) -> ssl.SSLContext:
-        """For the voter that connects."""
+        """Return the context for outgoing connections to other voters."""
         assert self._links is not None
         return self._links[1]
 
     def metrics(self) -> Mapping[str, float]:
-        """For the metrics."""
-        said = {"tls_revoked_certificates": float(len(self._current.revocations.certificates))}
+        """Return metrics: the number of revoked certificates and the time until this node's certificate expires."""
+        metrics = {"tls_revoked_certificates": float(len(self._current.revocations.certificates))}
         if self.facts is not None:
-            ends = dt.datetime.fromisoformat(self.facts.not_after)
-            said["tls_certificate_left_seconds"] = (ends - dt.datetime.now(dt.UTC)).total_seconds()
-        return said
+            expires_at = dt.datetime.fromisoformat(self.facts.not_after)
+            metrics["tls_certificate_left_seconds"] = (expires_at - dt.datetime.now(dt.UTC)).total_seconds()
+        return metrics
 
     async def watch(self) -> None:
-        """Reload the files whenever they change, for ever."""
+        """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(CHECK_S)
             if await asyncio.to_thread(self._signature) != self._seen:
                 self.refresh()
 
     def refresh(self) -> None:
-        """Use the files as they are now, unless they do not fit together. To be called on the HTTP loop."""
+        """Reload the files, or keep the current contexts if the files are invalid. Call this on the HTTP event loop."""
         signature = self._signature()
         try:
-            # Everything is made before anything is used, so that no context has half a pair.
-            lists = _read_revocations(self.files.ca)
-            if lists.falls_behind(self._current.revocations):
-                raise TlsError(f"{revocation_list_path(self.files.ca)} is gone or older than the list in use")
+            # Build all contexts before replacing any, so that no context has a mismatched certificate and key.
+            revocations = _read_revocations(self.files.ca)
+            if revocations.falls_behind(self._current.revocations):
+                raise TlsError(f"{revocation_list_path(self.files.ca)} is missing or older than the list in use")
             client = _client(self.files.ca, self._current)
             if self.files.cert is not None:
-                links, found, server = self._make_links(), self._read_facts(), self._make_server()
+                links, certificate, server = self._make_links(), self._read_facts(), self._make_server()
             else:
-                links, found, server = None, None, None
+                links, certificate, server = None, None, None
         except TlsError as error:
-            self._trouble = f"{error}; the old files stay in use"
+            self._trouble = f"{error}; the previously loaded files remain in use"
             if signature != self._refused:
                 self._refused = signature
                 log.error("event=tls_not_renewed detail=%s", self._trouble)
@@ -234,22 +234,22 @@ class Tls:
         self.http_client.now = client
         if self.http_server is not None and server is not None:
             self.http_server.now = server
-        self._links, self.facts = links, found
-        # Open connections check it at their next read or write.
-        self._current.revocations = lists
+        self._links, self.facts = links, certificate
+        # Open connections check the new revocations at their next read or write.
+        self._current.revocations = revocations
         self._seen, self._trouble = signature, self._own_complaint()
-        log.info("event=tls_renewed until=%s", found.not_after if found else "-")
+        log.info("event=tls_renewed until=%s", certificate.not_after if certificate else "-")
         self._warn_if_late()
 
     def _signature(self) -> tuple[tuple[int, int, int], ...]:
-        seen = []
+        file_stats = []
         for path in (self.files.ca, self.files.cert, self.files.key, revocation_list_path(self.files.ca)):
             try:
                 stat = path.stat() if path is not None else None
             except OSError:
                 stat = None
-            seen.append((stat.st_ino, stat.st_size, stat.st_mtime_ns) if stat else (0, 0, 0))
-        return tuple(seen)
+            file_stats.append((stat.st_ino, stat.st_size, stat.st_mtime_ns) if stat else (0, 0, 0))
+        return tuple(file_stats)
 
     def _make_links(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         server = _Context.made(ssl.PROTOCOL_TLS_SERVER, self._current)
@@ -274,40 +274,45 @@ class Tls:
             context.load_cert_chain(cert, key)
         except ssl.SSLError as error:
             for path in (cert, key):
-                if path is not None and (form := format_hint(path.read_bytes())):
-                    raise TlsError(f"{path} is no PEM file{form}") from error
-            raise TlsError(f"{cert} and {key} are not a certificate and its key ({error.reason or error})") from error
+                if path is not None and (hint := format_hint(path.read_bytes())):
+                    raise TlsError(f"{path} is not a valid PEM file{hint}") from error
+            raise TlsError(
+                f"{cert} and {key} are not a matching certificate and key ({error.reason or error})"
+            ) from error
         except OSError as error:
             raise TlsError(f"{cert} or {key} cannot be read ({trouble_with(key or cert, error)})") from error
 
     def _read_facts(self) -> CertificateInfo:
-        """What the certificate says, when other nodes will accept it. Raises TlsError."""
+        """Read this node's certificate and verify that other nodes will accept it. Raises TlsError."""
         cert = self.files.cert
         assert cert is not None
         now = dt.datetime.now(dt.UTC)
         try:
             text = cert.read_bytes()
-            found, useless = read_certificate(text, now), why_invalid(text, self.files.ca.read_bytes(), now)
+            certificate, problem = read_certificate(text, now), why_invalid(text, self.files.ca.read_bytes(), now)
         except OSError as error:
-            trouble = trouble_with(cert, error)
-            raise TlsError(f"{trouble.path} cannot be read ({trouble})") from error
+            file_error = trouble_with(cert, error)
+            raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
         except CertificateError as error:
             raise TlsError(f"{cert}: {error}") from error
-        if useless:
-            raise TlsError(f"{cert} is of no use: {useless}")
-        before = self.facts
-        if before is not None and (found.node_id, found.voter or not before.voter) != (before.node_id, True):
-            raise TlsError(f"{cert} is of another node or role than the one in use ({before.node_id})")
-        return found
+        if problem:
+            raise TlsError(f"the certificate {cert} is invalid: {problem}")
+        previous = self.facts
+        if previous is not None and (certificate.node_id, certificate.voter or not previous.voter) != (
+            previous.node_id,
+            True,
+        ):
+            raise TlsError(f"{cert} is for a different node or role than the certificate in use ({previous.node_id})")
+        return certificate
 
     def _own_complaint(self) -> str:
-        """What is wrong with the files in use, which does not stop the node: new files mend it."""
+        """Return a non-fatal problem with the loaded files that replacing them would fix, or an empty string."""
         cert = self.files.cert
         if self._current.revocations.foreign:
             return _foreign_list(self.files.ca)
         if self.facts is None or not self._current.revocations.has(self.facts):
             return ""
-        return f"the certificate {cert} is revoked, so other nodes refuse it; renew it (ringrift-node certs renew)"
+        return f"the certificate {cert} is revoked, so other nodes reject it; renew it (ringrift-node certs renew)"
 
     def _warn_if_late(self) -> None:
         if self.facts is not None and end_warning(self.files.cert, self.facts, dt.datetime.now(dt.UTC)):
@@ -319,20 +324,20 @@ class Tls:
 
 
 def end_warning(cert: Path | None, facts: CertificateInfo, now: dt.datetime) -> str:
-    """What to say of a certificate that ends soon: in three weeks, and in the last third of a life that is shorter."""
-    begins, ends = map(dt.datetime.fromisoformat, (facts.not_before, facts.not_after))
-    if ends - now >= min(dt.timedelta(days=WARNING_DAYS), (ends - begins) / 3):
+    """Return a warning if the certificate expires within 21 days and is in the last third of its validity period."""
+    valid_from, expires_at = map(dt.datetime.fromisoformat, (facts.not_before, facts.not_after))
+    if expires_at - now >= min(dt.timedelta(days=WARNING_DAYS), (expires_at - valid_from) / 3):
         return ""
     return (
-        f"the certificate {cert} ends on {ends:%Y-%m-%d}, and is refused from then on; renew it"
+        f"the certificate {cert} expires on {expires_at:%Y-%m-%d} and will then be rejected; renew it"
         f" (ringrift-node certs renew {facts.node_id})"
     )
 
 
 def _foreign_list(ca: Path) -> str:
     return (
-        f"{revocation_list_path(ca)} holds no list of revoked certificates that an authority in {ca} has signed, so"
-        " none is known to be revoked; remove it, or put the list of such an authority there"
+        f"{revocation_list_path(ca)} contains no revocation list signed by a CA in {ca}, so no certificate is treated"
+        " as revoked; remove the file, or replace it with a list signed by such a CA"
     )
 
 
@@ -343,7 +348,7 @@ def _client(ca: Path, current: _Current) -> ssl.SSLContext:
 
 
 def _read_revocations(ca: Path) -> certs.Revocations:
-    """The revocations in the list beside `ca`; none when there is no list. Raises TlsError."""
+    """Read the revocation list next to `ca`. If the file does not exist, nothing is revoked. Raises TlsError."""
     path = revocation_list_path(ca)
     try:
         authorities = ca.read_bytes()
@@ -351,13 +356,13 @@ def _read_revocations(ca: Path) -> certs.Revocations:
             text = path.read_bytes()
         except FileNotFoundError:
             return certs.no_revocations(authorities)
-        found = certs.read_revocations(text, authorities)
-        if found.foreign:
+        revocations = certs.read_revocations(text, authorities)
+        if revocations.foreign:
             log.warning("event=tls_list_foreign detail=%s", _foreign_list(ca))
-        return found
+        return revocations
     except OSError as error:
-        trouble = trouble_with(path, error)
-        raise TlsError(f"{trouble.path} cannot be read ({trouble})") from error
+        file_error = trouble_with(path, error)
+        raise TlsError(f"{file_error.path} cannot be read ({file_error})") from error
     except CertificateError as error:
         raise TlsError(f"{path}: {error}") from error
     except ValueError as error:
@@ -365,7 +370,7 @@ def _read_revocations(ca: Path) -> certs.Revocations:
 
 
 def _no_authority(ca: Path) -> TlsError:
-    return TlsError(f"{ca} holds no PEM certificate of an authority{format_hint(ca.read_bytes())}")
+    return TlsError(f"{ca} does not contain a PEM CA certificate{format_hint(ca.read_bytes())}")
 
 
 def _trust(context: ssl.SSLContext, ca: Path) -> None:

@@ -1,4 +1,4 @@
-"""Trust in the cluster's authority without cryptography, which takes longer to import than a command runs."""
+"""Creates a TLS client context without importing `cryptography`, whose import takes longer than most CLI commands."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ from pathlib import Path
 
 
 def revocation_list_path(ca: Path) -> Path:
-    """Where the list of revoked certificates is expected."""
+    """Return the expected path of the certificate revocation list for a CA certificate."""
     return ca.with_suffix(".crl")
 
 
 def simple_context(ca: Path) -> ssl.SSLContext | None:
-    """What `tls.client_context` makes where nothing was revoked; None where it has to read a list or to explain."""
+    """Return a client context that trusts `ca`, or None if the caller must use `tls.client_context` instead.
+
+    The full implementation is needed if a revocation list exists, or to report why `ca` cannot be loaded.
+    """
     if not revocation_list_path(ca).exists():
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3

@@ -1,4 +1,4 @@
-"""Checks the free space of a data directory, and that its file system can do what a node needs."""
+"""Checks the free space of a data directory, and that its file system supports the operations that a node needs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from executors.storage.disk_errors import trouble_with
 from executors.storage.durable_files import sync_directory, write_atomically
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 
-#: SQLite's write-ahead log is not safe on these
+#: Network file systems, on which SQLite's write-ahead log is unsafe.
 NETWORK_TYPES = frozenset(
     {
         "9p",
@@ -37,30 +37,30 @@ NETWORK_TYPES = frozenset(
     }
 )
 MEMORY_TYPES = frozenset({"ramfs", "tmpfs"})
-#: a Python environment with torch alone has tens of thousands of files
+#: A Python environment with only torch installed already has tens of thousands of files.
 MIN_FREE_INODES = 50_000
 MOVE = "set data_dir to a directory on a local disk (ext4, XFS or APFS, for example)"
 
 
 def check_space(disk: Disk, floor: DiskFloor, place: str) -> DoctorCheck:
-    """Compare the free space of a disk with the floor below which a node takes no work."""
+    """Compare a disk's free space with the threshold below which a node accepts no jobs."""
     if shortage := floor.shortage(disk.free_bytes, disk.total_bytes):
-        fix = "free space there, or lower disk_floor_gib or disk_floor_percent"
+        fix = "free up space on that disk, or lower disk_floor_gib or disk_floor_percent"
         return DoctorCheck("disk", CheckStatus.FAILED, f"{place}: {shortage}", fix)
     detail = f"{place}: {disk.free_bytes / GIB:.1f} of {disk.total_bytes / GIB:.1f} GiB free"
     return DoctorCheck("disk", CheckStatus.OK, detail)
 
 
 def check_file_system(directory: Path, *, is_voter: bool) -> list[DoctorCheck]:
-    """Try the operations of a node in a temporary directory below `directory`, and inspect its mount. Blocks."""
-    kind, options = mount_of(directory)
-    place = f"{directory} ({kind})" if kind else str(directory)
-    checks = [*_try_operations(directory, place), *_mount_problems(place, kind, options, is_voter=is_voter)]
-    with contextlib.suppress(OSError):  # the operations have reported an unusable directory
+    """Test file operations in a temporary subdirectory of `directory`, and inspect its mount. This call blocks."""
+    fs_type, options = mount_of(directory)
+    place = f"{directory} ({fs_type})" if fs_type else str(directory)
+    checks = [*_try_operations(directory, place), *_mount_problems(place, fs_type, options, is_voter=is_voter)]
+    with contextlib.suppress(OSError):  # `_try_operations` has already reported an unusable directory.
         usage = os.statvfs(directory)
-        if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # some file systems have no fixed number of inodes
+        if usage.f_files and usage.f_favail < MIN_FREE_INODES:  # Some file systems have no inode limit.
             status = CheckStatus.WARNING if usage.f_favail else CheckStatus.FAILED
-            fix = "delete small files there; `du --inodes` finds them"
+            fix = "delete small files on that file system; find them with `du --inodes`"
             checks.append(DoctorCheck("filesystem", status, f"{place} has only {usage.f_favail} free inodes", fix))
     return checks or [DoctorCheck("filesystem", CheckStatus.OK, f"{place} supports syncs, locks, links and SQLite")]
 
@@ -69,17 +69,17 @@ def mount_of(directory: Path) -> tuple[str, list[str]]:
     """Return the type and the options of the mount that holds a directory; both are empty if it is unknown."""
     path = directory.resolve()
     mounts = [mount for mount in psutil.disk_partitions(all=True) if path.is_relative_to(mount.mountpoint)]
-    # Of several mounts at one place, the last one is visible.
+    # If several mounts share a mount point, the last one is visible.
     mount = max(reversed(mounts), key=lambda mount: len(mount.mountpoint), default=None)
     return (mount.fstype, mount.opts.split(",")) if mount else ("", [])
 
 
-def _mount_problems(place: str, kind: str, options: list[str], *, is_voter: bool) -> Iterable[DoctorCheck]:
+def _mount_problems(place: str, fs_type: str, options: list[str], *, is_voter: bool) -> Iterable[DoctorCheck]:
     # A follower can fetch its state again, but a voter's log is part of the cluster's only copy.
     status = CheckStatus.FAILED if is_voter else CheckStatus.WARNING
-    if kind in NETWORK_TYPES:
+    if fs_type in NETWORK_TYPES:
         yield DoctorCheck("filesystem", status, f"{place} is a network file system, where SQLite is not safe", MOVE)
-    if kind in MEMORY_TYPES:
+    if fs_type in MEMORY_TYPES:
         yield DoctorCheck("filesystem", status, f"{place} is in memory and loses its content at a reboot", MOVE)
     if "noexec" in options:
         detail = f"{place} is mounted noexec, so programs and environments of projects cannot run from it"

@@ -1,4 +1,4 @@
-"""Checks that torch can compute on the GPUs that a node offers. torch runs in a probe, never in this process."""
+"""Checks that torch can compute on a node's GPUs. torch is imported only in a probe subprocess."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 from statemachine.errors import UNDECODABLE
 from statemachine.types import Gpu, PeerFacts
 
-#: the first import of a CUDA build of torch reads gigabytes from the disk
+#: The first import of a CUDA build of torch reads gigabytes from disk.
 TORCH_TIMEOUT_S = 120.0
-#: Prints a `TorchResult`. It also runs on SSH hosts, which may have Python 3.8.
+#: Script that prints a `TorchResult`. It also runs on SSH hosts, which may have Python 3.8.
 TORCH_PROBE = """
 import importlib.util, json, sys
 result = {"python": sys.executable, "installed": importlib.util.find_spec("torch") is not None}
@@ -34,20 +34,20 @@ except Exception as error:
     result["error"] = (str(error).strip() or type(error).__name__).splitlines()[0][:300]
 print(json.dumps(result))
 """
-#: errors of a GPU that works but is fully used by other processes
+#: Error fragments that indicate a working GPU that other processes are fully using.
 BUSY_ERRORS = ("out of memory", "busy or unavailable", "ALLOC_FAILED")
-#: errors that another build of torch fixes
+#: Error fragments that indicate that a different build of torch is needed.
 BUILD_ERRORS = ("no kernel image", "too old", "driver version is insufficient", "ARCH_MISMATCH")
 DRIVER_FIX = "check `nvidia-smi` and `dmesg` on the machine; reload the NVIDIA driver or reboot"
 
 
 class TorchResult(msgspec.Struct, frozen=True):
-    """What torch did on one GPU."""
+    """The result of the torch probe on one GPU."""
 
     python: str
     installed: bool
     version: str = ""
-    #: the CUDA version that torch was built for; empty for the CPU build
+    #: The CUDA version that torch was built for. Empty for a CPU build.
     cuda: str = ""
     capability: Capability | None = None
     computed: bool = False
@@ -68,7 +68,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
     if probes is None:
         return [*checks, DoctorCheck("gpu", CheckStatus.SKIPPED, "torch was not tested, because no job can start")]
     results: list[tuple[Gpu, TorchResult]] = []
-    # One process for each GPU, as for jobs: a process sees only one MIG instance.
+    # Use one process per GPU, as jobs do, because a process can see only one MIG instance.
     for gpu in usable:
         try:
             line = await probes.run(TORCH_PROBE, TORCH_TIMEOUT_S, {"CUDA_VISIBLE_DEVICES": gpu.uuid})
@@ -78,7 +78,7 @@ async def check_gpus(facts: PeerFacts, probes: ProbeRunner | None) -> list[Docto
             continue
         results.append((gpu, result))
         if not result.cuda:
-            break  # the other GPUs would give the same result
+            break  # The other GPUs would give the same result.
     capabilities = {result.capability for _, result in results if result.capability}
     if results and isinstance(probes.driver, LocalDriver):
         capabilities.update(await asyncio.to_thread(_local_capabilities, usable))
@@ -94,7 +94,7 @@ def _fault_fix(gpu: Gpu) -> str:
 
 
 def _local_capabilities(gpus: Sequence[Gpu]) -> list[Capability]:
-    """Ask the driver for compute capabilities, which an unsuitable build of torch cannot report. Blocks."""
+    """Query the driver for compute capabilities, which an incompatible torch build cannot report. This call blocks."""
     with contextlib.suppress(torch_builds.DriverQueryError):
         return torch_builds.query_driver(",".join(gpu.part_of or gpu.uuid for gpu in gpus))[1]
     return []
@@ -112,8 +112,8 @@ def _judge(
         if result.computed:
             status, detail, fix = CheckStatus.OK, f"{_label(gpu)}: {torch} computes with {driver}", ""
         elif not result.installed:
-            status, detail = CheckStatus.WARNING, f"{result.python} has no torch"
-            fix = f"unless all GPU jobs bring their own environment, {install}"
+            status, detail = CheckStatus.WARNING, f"torch is not installed for {result.python}"
+            fix = f"unless all GPU jobs use their own environment, {install}"
         elif not result.version:
             status, detail, fix = CheckStatus.FAILED, f"{result.python} cannot import torch: {result.error}", install
         elif not result.cuda:

@@ -13,10 +13,10 @@ from executors.agent.probe_jobs import ProbeError
 from executors.jobs import secrets_file
 from ringrift_cluster.protocol.doctor import CheckStatus, DoctorCheck
 
-#: parts of the standard library that are missing when Python was compiled without their C libraries
+#: Standard library modules that are missing if Python was compiled without their C libraries.
 OPTIONAL_MODULES = ("ctypes", "sqlite3", "ssl", "zlib")
 REINSTALL = "reinstall ringrift-cluster with Python 3.11 or later from your distribution, conda-forge or uv"
-#: the fix for a failed test job, by a phrase of the error; the first match counts
+#: Fixes for a failed test job, keyed by a fragment of the error message. The first match is used.
 JOB_FIXES = {
     "No space left": "free space on the disk of the data directory",
     "quota exceeded": "free space on the disk of the data directory, or raise the user's quota",
@@ -26,9 +26,9 @@ JOB_FIXES = {
     "temporarily unavailable": "raise the node's limit of processes (`ulimit -u`, or TasksMax in its unit)",
     "allocate memory": "free memory on the machine, or raise MemoryMax in the node's unit",
     "did not finish": "look for an overloaded machine or a hung disk (`uptime`, `dmesg`)",
-    "could not be started": "restore the interpreter in the error, or reinstall ringrift-cluster and restart the node",
-    "File exists": "move the file in the error away; the node needs a directory there",
-    "Not a directory": "move the file that is in the way of the path in the error",
+    "could not be started": "restore the missing interpreter, or reinstall ringrift-cluster and restart the node",
+    "File exists": "move the file named in the error; the node needs a directory at that path",
+    "Not a directory": "move the file that blocks the path named in the error",
 }
 DEFAULT_JOB_FIX = (
     "remove any wrong PYTHONHOME, PYTHONPATH or LD_LIBRARY_PATH from the node's environment and program_env_file,"
@@ -37,7 +37,7 @@ DEFAULT_JOB_FIX = (
 
 
 def check_interpreter(executable: str = sys.executable) -> DoctorCheck:
-    """Check that the interpreter of this process is complete, and that shims can still be started with it."""
+    """Check that this process's interpreter has all required modules and can still be used to start job shims."""
     description = f"Python {platform.python_version()} at {executable}"
     if not os.access(executable, os.X_OK):
         detail = f"{description} has been deleted or is not executable"

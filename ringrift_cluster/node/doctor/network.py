@@ -18,7 +18,7 @@ from ringrift_cluster.protocol.status import Health
 from statemachine.errors import UNDECODABLE
 
 CONNECT_TIMEOUT_S = 5.0
-#: beyond this, the times in logs of different nodes cannot be compared
+#: Above this clock offset, log timestamps of different nodes are no longer comparable.
 CLOCK_WARNING_S = 5.0
 #: New certificates are backdated by this much, so a clock that is further behind rejects them.
 CLOCK_FAILURE_S = 600.0
@@ -28,9 +28,9 @@ CLOCK_FIX = "turn on time synchronization on this machine and the voters (`sudo 
 @dataclass(frozen=True, slots=True)
 class VoterAddress:
     node_id: str
-    #: alternatives, such as the address in the log and the one in this node's settings
+    #: Alternative URLs of the voter, such as the one in the cluster state and the one in this node's settings.
     urls: tuple[str, ...]
-    #: host:port of its Raft listener; empty if this node does not connect to it
+    #: host:port of the voter's Raft listener. Empty if this node does not connect to it.
     raft: str = ""
 
 
@@ -43,11 +43,9 @@ async def check_network(http: httpx.AsyncClient, voters: Sequence[VoterAddress])
 
 
 def check_clock(offsets_s: Sequence[float]) -> DoctorCheck:
-    """Judge the clock by how far it is ahead of each voter's. The median discounts one voter with a wrong clock."""
+    """Check this machine's clock, given its offset from each voter. Using the median ignores a single wrong clock."""
     if not offsets_s:
-        return DoctorCheck(
-            "clock", CheckStatus.SKIPPED, "no other voter answered, so there is no clock to compare with"
-        )
+        return DoctorCheck("clock", CheckStatus.SKIPPED, "no other voter responded, so the clock cannot be compared")
     offset_s = min(statistics.median_low(offsets_s), statistics.median_high(offsets_s), key=abs)
     if abs(offset_s) <= CLOCK_WARNING_S:
         return DoctorCheck("clock", CheckStatus.OK, f"within {abs(offset_s):.1f} s of the voters' clocks")
@@ -57,7 +55,7 @@ def check_clock(offsets_s: Sequence[float]) -> DoctorCheck:
 
 
 async def _check_voter(http: httpx.AsyncClient, voter: VoterAddress) -> tuple[DoctorCheck, float | None]:
-    """Return the finding for one voter, and how many seconds this clock is ahead of the voter's if it answered."""
+    """Return the check result for one voter and, if it responded, how many seconds the local clock is ahead of it."""
     for url in voter.urls:
         check, offset_s = await _check_http(http, voter.node_id, url)
         if check.status is CheckStatus.OK:
@@ -77,19 +75,19 @@ async def _check_http(http: httpx.AsyncClient, voter: str, url: str) -> tuple[Do
         cause, fix = _diagnose(error, voter)
         return failed(f"cannot be reached: {cause}", fix)
     received_s = time.time()
-    correct = f"correct the address of {voter} in the cluster setting"
+    address_fix = f"correct the address of {voter} in the cluster setting"
     try:
         health = msgspec.json.decode(response.content, type=Health)
     except UNDECODABLE:
-        return failed(f"answers with status {response.status_code}, but not as a running node", correct)
-    # A voter that is listed without a name is named after its address.
+        return failed(f"responds with status {response.status_code}, but is not a running node", address_fix)
+    # A voter that is listed without an ID uses its address as its ID.
     if voter not in (health.node_id, response.url.host, url.partition("//")[2]):
-        return failed(f"answers as node {health.node_id}", correct)
+        return failed(f"responds with a different node ID, {health.node_id}", address_fix)
     if not health.healthy:
         return failed(f"is failing: {'; '.join(health.problems)}", f"see the log of {voter}")
-    # The voter read its clock at some moment of the request, so only an offset beyond that interval is certain.
+    # The voter read its clock at some point during the request, so only an offset outside that interval is certain.
     offset_s = min(max(health.timestamp, sent_s), received_s) - health.timestamp
-    detail = f"{voter} at {url} answers in {(received_s - sent_s) * 1000:.0f} ms"
+    detail = f"{voter} at {url} responds in {(received_s - sent_s) * 1000:.0f} ms"
     return DoctorCheck("voters", CheckStatus.OK, detail), offset_s
 
 
@@ -103,7 +101,7 @@ async def _check_raft(voter: VoterAddress) -> DoctorCheck | None:
             _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
     except OSError as error:
         cause, _ = _diagnose(error, voter.node_id)
-        detail = f"{voter.node_id} answers over HTTP, but its Raft port {voter.raft} cannot be reached: {cause}"
+        detail = f"{voter.node_id} responds over HTTP, but its Raft port {voter.raft} cannot be reached: {cause}"
         return DoctorCheck("voters", CheckStatus.FAILED, detail, f"allow TCP port {port} between all voters")
     writer.close()
     return None
@@ -116,8 +114,8 @@ def _diagnose(error: BaseException, voter: str) -> tuple[str, str]:
         if isinstance(cause, socket.gaierror):
             return "its host name does not resolve", "correct the name in the cluster setting, or this machine's DNS"
         if isinstance(cause, ssl.SSLCertVerificationError):
-            fix = "check this machine's clock, that tls_ca is the cluster's authority, and that the certificate"
-            return f"its certificate is rejected ({cause.verify_message})", f"{fix} of {voter} names this address"
+            fix = "check this machine's clock, that tls_ca is the cluster's CA certificate, and that the certificate"
+            return f"its certificate is rejected ({cause.verify_message})", f"{fix} of {voter} lists this address"
         if isinstance(cause, ssl.SSLError):
             return f"the TLS handshake fails ({cause.reason})", "use the same TLS settings on all nodes"
         if isinstance(cause, ConnectionRefusedError):
@@ -128,5 +126,5 @@ def _diagnose(error: BaseException, voter: str) -> tuple[str, str]:
         cause = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else cause.__cause__ or cause.__context__
     if isinstance(error, httpx.RemoteProtocolError | httpx.ReadError):
         return "it closes the connection", "if the cluster uses TLS, set tls_ca on this node"
-    reason = "no answer in time" if isinstance(error, TimeoutError | httpx.TimeoutException) else str(error)
+    reason = "the request timed out" if isinstance(error, TimeoutError | httpx.TimeoutException) else str(error)
     return reason, f"check that the machine of {voter} is up, and that routes, VPN and firewalls allow this port"

@@ -1,4 +1,4 @@
-"""Runs all checks: for a running node and its SSH hosts, or for a machine on which no node needs to run."""
+"""Runs all diagnostic checks, either for a running node and its SSH hosts or for a machine without a running node."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ from statemachine.types import PeerFacts
 
 
 class Doctor:
-    """Examines a running node, or an SSH host that it is the gateway of."""
+    """Runs diagnostic checks on a running node, or on an SSH host for which the node is the gateway."""
 
     def __init__(self, config: NodeConfig, replica: Replica, agents: Agents, http: httpx.AsyncClient) -> None:
         self._config = config
         self._replica = replica
         self._agents = agents
         self._http = http
-        #: one examination at a time, because each may load torch
+        #: Allows only one run at a time, because each run may load torch.
         self._lock = asyncio.Lock()
 
     async def examine(self, node_id: str) -> DoctorReport:
@@ -69,7 +69,7 @@ class Doctor:
         ]
 
     def _voters(self, is_voter: bool) -> list[VoterAddress]:
-        """List the other voters. A node may use the address in the log or the one in its settings."""
+        """List the other voters, each with its URL from the cluster state and its URL from this node's settings."""
         state = self._replica.live_state()
         raft = {voter.node: voter.raft for voter in state.voters.voters} if state and is_voter else {}
         configured = {member.id: member.url for member in self._config.voters}
@@ -116,10 +116,10 @@ def _check_storage(config: Settings, directory: Path, is_voter: bool) -> list[Do
 
 
 async def examine_machine(flags: Mapping[str, object], file: Path | None = None, python: str = "") -> DoctorReport:
-    """Run all checks in this process, leaving nothing behind. Raises SettingsError and TlsError.
+    """Run all checks in this process, without leaving any files behind. Raises SettingsError and TlsError.
 
-    The settings are read as by `serve`, but need not name a cluster. `python` is the interpreter for the test job and
-    torch; empty means that of this process.
+    Settings are loaded as for `serve`, but `cluster` is optional. `python` is the interpreter for the test job and the
+    torch probe; if it is empty, the current interpreter is used.
     """
     config = load(flags, file)
     node_id, is_voter = socket.gethostname(), os.path.lexists(config.data_dir / "raft")
@@ -150,7 +150,7 @@ async def _check_local_jobs(config: Settings, directory: Path, python: str) -> l
         scan = scanner.scan()
     machine = f"{sys.platform}-{platform.machine()}"
     facts = PeerFacts(platform=machine, gpus=scan.gpus, gpu_driver=scan.driver, cuda=scan.cuda)
-    # A directory of its own keeps the probes apart from a node that may be running.
+    # Use a separate directory so that the probes do not interfere with a running node.
     try:
         scratch = tempfile.TemporaryDirectory(prefix="doctor-", dir=directory, ignore_cleanup_errors=True)
     except OSError:
