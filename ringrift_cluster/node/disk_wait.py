@@ -27,12 +27,12 @@ HANDLES_S = 30.0
 ROOM_BYTES = 16 << 20
 
 
-async def wait_for_disk(config: NodeConfig, listener: socket.socket, sentence: str, trouble: DiskTrouble) -> bool:
+async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: str, disk_error: DiskTrouble) -> bool:
     """Wait until the node can restart. Return False if a shutdown is requested first. Raises TlsError.
 
     `sentence` describes the operation that failed. The node has no files open while it waits, so they can be inspected.
     """
-    message = f"{sentence}; the node will resume automatically once this is fixed and {ROOM_BYTES >> 20} MiB are free"
+    message = f"{failure}; the node will resume automatically once this is fixed and {ROOM_BYTES >> 20} MiB are free"
     log.error("event=disk_waits detail=%s", message)
     sys.stderr.write(f"ringrift-node: {message}\n")
     shutdown = NodeShutdown(stop_jobs=False)
@@ -45,10 +45,10 @@ async def wait_for_disk(config: NodeConfig, listener: socket.socket, sentence: s
         async with answer_while_waiting(listener, tls, config.node_id, lambda: message):
             while not shutdown.begun():
                 try:
-                    async with asyncio.timeout(HANDLES_S if trouble.number == errno.EMFILE else LOOK_S):
+                    async with asyncio.timeout(HANDLES_S if disk_error.number == errno.EMFILE else LOOK_S):
                         await shutdown.wait()
                 except TimeoutError:
-                    if await asyncio.to_thread(_is_usable, trouble):
+                    if await asyncio.to_thread(_is_usable, disk_error):
                         log.warning("event=disk_waits detail=%s", "the disk is usable again")
                         shutdown.begin(ShutdownOrder("disk_usable", stop_jobs=False, restart=True))
     parent.cancel()

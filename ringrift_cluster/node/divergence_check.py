@@ -31,13 +31,13 @@ class DivergenceCheck:
 
     def __init__(
         self,
-        own: FeedSource,
-        others: Callable[[], Mapping[str, str]],
+        local_feed: FeedSource,
+        other_voters: Callable[[], Mapping[str, str]],
         http: httpx.AsyncClient,
         diverged: Callable[[str], None],
     ) -> None:
-        self._own = own
-        self._others = others
+        self._own = local_feed
+        self._others = other_voters
         self._http = http
         self._diverged = diverged
 
