@@ -30,7 +30,7 @@ ROOM_BYTES = 16 << 20
 async def wait_for_disk(config: NodeConfig, listener: socket.socket, failure: str, disk_error: DiskTrouble) -> bool:
     """Wait until the node can restart. Return False if a shutdown is requested first. Raises TlsError.
 
-    `sentence` describes the operation that failed. The node has no files open while it waits, so they can be inspected.
+    `failure` describes the operation that failed. The node has no files open while it waits, so they can be inspected.
     """
     message = f"{failure}; the node will resume automatically once this is fixed and {ROOM_BYTES >> 20} MiB are free"
     log.error("event=disk_waits detail=%s", message)
