@@ -42,4 +42,4 @@ class PatchedNode(preloaded.Preloaded):
 
 def _run(patch: Callable[[], None], command: list[str], log: str, environment: dict[str, str]) -> None:
     patch()
-    preloaded._run(command, log, environment)
+    preloaded._run(command, log, log, environment)
