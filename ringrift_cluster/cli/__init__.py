@@ -1,1 +1,1 @@
-"""The command line `ringrift-node`. `main` is the entry point and `app` holds the table of commands."""
+"""The `ringrift-node` command-line interface. `main` is the entry point, and `app` holds the command table."""

@@ -1,4 +1,4 @@
-"""The table of commands, by what one wants to do, and the application that loads the one that is called."""
+"""The command table, grouped by task, and the application that imports each command on demand."""
 
 from __future__ import annotations
 
@@ -20,77 +20,77 @@ from ringrift_cluster import __version__
 from ringrift_cluster.cli.core.command import AliasedOption, Command, Group
 from ringrift_cluster.compat import cli_names
 
-#: the commands under each heading of `--help`: what it says of them, the module in `commands` and the name there
+#: For each `--help` heading, maps command names to (summary, module in `commands`, attribute in that module).
 COMMANDS = {
-    "See what happens": {
-        "status": ("Is all well? Alarms, games so far, champions.", "status", "status"),
-        "nodes": ("The nodes: which are alive, busy, idle or drained.", "peers", "app"),
-        "why": ("Why does a node idle, or an item wait?", "why", "why"),
-        "doctor": ("Check this machine or a node, and show how to fix it.", "doctor", "doctor"),
-        "jobs": ("What runs now, and on which node.", "jobs", "app"),
-        "logs": ("What the program of a job or an item printed.", "jobs", "logs"),
-        "losses": ("How a config's trainings went, and files for TensorBoard.", "losses", "losses"),
-        "events": ("What happened; -i: promotions, failures, nodes, settings.", "events", "events"),
-        "history": ("What we played on a day; ratings, disks and GPUs over time.", "history", "history"),
-        "cost": ("What yesterday cost, by config and machine.", "costs", "cost"),
-        "schedule": ("What is played how much, and why.", "schedule", "schedule"),
-        "pipeline": ("What selfplay, training and tests do or wait for.", "pipeline", "pipeline"),
+    "Monitoring": {
+        "status": ("Show cluster health, alerts, game totals and champions.", "status", "status"),
+        "nodes": ("List nodes and their status.", "peers", "app"),
+        "why": ("Explain why a node is idle or a work item is waiting.", "why", "why"),
+        "doctor": ("Diagnose this machine or a node, and suggest fixes.", "doctor", "doctor"),
+        "jobs": ("List running jobs and their nodes.", "jobs", "app"),
+        "logs": ("Print the output of a job or work item.", "jobs", "logs"),
+        "losses": ("Show training losses, or export them for TensorBoard.", "losses", "losses"),
+        "events": ("List cluster events, such as promotions and failures.", "events", "events"),
+        "history": ("Chart games played, ratings, disks and GPUs over time.", "history", "history"),
+        "cost": ("Show recent costs by game config and machine.", "costs", "cost"),
+        "schedule": ("Explain how self-play is divided among game configs.", "schedule", "schedule"),
+        "pipeline": ("Show the status of self-play, training and evaluation.", "pipeline", "pipeline"),
     },
-    "Run programs": {
-        "work": ("Items of the queue: add, list, cancel, try failed ones again.", "work", "app"),
-        "search": ("Find the best parameters of a program (CMA-ES).", "searches", "app"),
-        "workload": ("Try a program once, or adopt the programs of a checkout.", "workload.group", "app"),
+    "Running work": {
+        "work": ("Add, list, cancel and retry work items in the queue.", "work", "app"),
+        "search": ("Tune the parameters of a program with CMA-ES.", "searches", "app"),
+        "workload": ("Try a program once, or register a project's programs.", "workload.group", "app"),
     },
-    "Compare models": {
-        "elo": ("Ratings: which model is best.", "elo", "elo"),
-        "models": ("Trained models: list, get one, where it comes from, promote, undo a promotion.", "models", "app"),
+    "Models and evaluation": {
+        "elo": ("List Elo ratings, best model first.", "elo", "elo"),
+        "models": ("List, download and promote models, or undo a promotion.", "models", "app"),
         "games": ("List, replay and import games, or play against a model.", "games", "app"),
-        "gauntlet": ("Test a candidate against the champion.", "gauntlets", "app"),
-        "abtest": ("Which of two players is stronger, and by how much?", "abtests", "app"),
-        "branch": ("Learn in another way beside a config: does it get better?", "branches", "app"),
-        "tournament": ("Many players against each other.", "tournaments", "app"),
-        "ssh-tournament": ("The same on hosts with only an SSH server.", "ssh_tournaments", "app"),
-        "matches": ("Results that ratings rest on; take wrong ones out.", "matches", "app"),
+        "gauntlet": ("Test a candidate model against the champion.", "gauntlets", "app"),
+        "abtest": ("Measure the Elo difference between two players.", "abtests", "app"),
+        "branch": ("Run training experiments that fork a game config.", "branches", "app"),
+        "tournament": ("Run tournaments among several players.", "tournaments", "app"),
+        "ssh-tournament": ("Run tournaments on hosts that have only an SSH server.", "ssh_tournaments", "app"),
+        "matches": ("List rated match results, or void incorrect ones.", "matches", "app"),
     },
-    "Stop and go on": {
-        "pause": ("Start nothing new in the whole cluster.", "cluster", "pause"),
-        "resume": ("End a pause.", "cluster", "resume"),
-        "drain": ("Give a node no new jobs; also stop those it has.", "peers", "drain"),
-        "undrain": ("Let a node get jobs again.", "peers", "undrain"),
-        "gpus": ("GPUs and why one gets no jobs; drain a single one.", "gpus", "gpus_app"),
-        "restart": ("Restart the process of a node; its jobs go on.", "cluster", "restart"),
-        "shutdown": ("End the process of a node.", "cluster", "shutdown"),
-        "retire": ("Remove a node from the cluster for good.", "peers", "retire"),
+    "Stopping and resuming": {
+        "pause": ("Stop starting new jobs anywhere in the cluster.", "cluster", "pause"),
+        "resume": ("Resume a paused cluster.", "cluster", "resume"),
+        "drain": ("Stop scheduling jobs on a node.", "peers", "drain"),
+        "undrain": ("Resume scheduling jobs on a node.", "peers", "undrain"),
+        "gpus": ("List GPUs, or drain and undrain a single GPU.", "gpus", "gpus_app"),
+        "restart": ("Restart a node process without stopping its jobs.", "cluster", "restart"),
+        "shutdown": ("Stop a node process.", "cluster", "shutdown"),
+        "retire": ("Permanently remove a node from the cluster.", "peers", "retire"),
     },
-    "Set up": {
-        "demo": ("Try it: a whole cluster on this machine.", "serve", "demo"),
+    "Setup": {
+        "demo": ("Run a complete demo cluster on this machine.", "serve", "demo"),
         "serve": ("Run a node on this machine.", "serve", "serve"),
-        "fleet": ("Make a cluster over SSH; add and update machines.", "fleet.group", "app"),
-        "examples": ("Print a settings file, systemd unit, alerts, boards.", "examples", "examples"),
-        "settings": ("How much is played: `settings change config/X weight=20`.", "settings", "app"),
-        "token": ("Who may do what: API tokens.", "tokens", "app"),
-        "certs": ("Certificates for TLS.", "certs", "app"),
+        "fleet": ("Create a cluster over SSH; add and update machines.", "fleet.group", "app"),
+        "examples": ("Print example configuration and monitoring files.", "examples", "examples"),
+        "settings": ("Show and change cluster settings, such as config weights.", "settings", "app"),
+        "token": ("Manage API tokens and their permissions.", "tokens", "app"),
+        "certs": ("Manage TLS certificates.", "certs", "app"),
     },
-    "Keep and repair": {
-        "artifacts": ("Games and models as files: where they are, missing copies.", "artifacts", "app"),
-        "backup": ("Copy the state of the cluster into a file.", "backup", "backup"),
-        "restore": ("Begin a new cluster from a backup.", "backup", "restore"),
-        "leader": ("Who leads; hand leadership over.", "cluster", "leader"),
+    "Maintenance and recovery": {
+        "artifacts": ("Manage stored game and model files and their copies.", "artifacts", "app"),
+        "backup": ("Back up the cluster state to a file.", "backup", "backup"),
+        "restore": ("Create a new cluster from a backup.", "backup", "restore"),
+        "leader": ("Show the Raft leader, or transfer leadership.", "cluster", "leader"),
         "voters": ("Add, remove or replace a voter.", "voters", "voters_app"),
-        "feature-level": ("Switch on what a new release brings.", "cluster", "feature_level"),
-        "channels": ("Connections of followers to voters.", "cluster", "channels"),
-        "state": ("The replicated rows.", "state", "state_app"),
-        "raft": ("Check the files of a stopped node; a lost majority.", "raft", "raft_app"),
+        "feature-level": ("Enable the features of a new release after an upgrade.", "cluster", "feature_level"),
+        "channels": ("List the reverse tunnels from followers to voters.", "cluster", "channels"),
+        "state": ("Inspect the replicated cluster state.", "state", "state_app"),
+        "raft": ("Check a stopped node's files, or recover a lost majority.", "raft", "raft_app"),
     },
 }
 
-HELP = """Trains board-game AI by selfplay on a fleet of machines.
+HELP = """Train board-game AI by self-play on a fleet of machines.
 
-Begin with `demo`, which needs one machine, or with `fleet create`. Of a cluster that runs ask `status` first: it
-names what is wrong. `COMMAND --help` says more."""
+Run `demo` to try it on one machine, or `fleet create` to deploy a cluster over SSH. Run `status` to check the health
+of a cluster. Run `COMMAND --help` for help on a command."""
 EXIT_CODES = (
-    "Exit codes: 0 done, 1 refused by the cluster, 2 wrong command line or settings, 3 no node answered or the"
-    " cluster cannot now, 4 outcome unknown, 5 not found, 6 a check of `doctor` failed, 141 output pipe closed."
+    "Exit codes: 0 success, 1 rejected by the cluster, 2 invalid arguments or settings, 3 cluster unreachable or"
+    " temporarily unavailable, 4 outcome unknown, 5 not found, 6 a `doctor` check failed, 141 output pipe closed."
 )
 #: The status that a shell reports for a process killed by SIGPIPE.
 EXIT_BROKEN_PIPE = 141
@@ -126,7 +126,7 @@ def _load(name: str, module: str, attribute: str) -> click.Command:
 
 
 class Application(Group):
-    """All commands. The module of one is imported when it is called or asked about, and for `--help` none."""
+    """The root command group. A command's module is imported on first use, so `--help` imports no command."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return [name for section in COMMANDS.values() for name in section]
@@ -165,12 +165,14 @@ class Application(Group):
             ctx.exit(EXIT_BROKEN_PIPE)
 
     def meant(self, word: str, ctx: click.Context) -> list[str]:
-        """Those that are spelt nearly so, else those of which the help says something with the word."""
-        told = {name: said.lower() for section in COMMANDS.values() for name, (said, *_) in section.items()}
-        about = [
-            name for name, said in told.items() if re.search(rf"\b{re.escape(word.lower().rstrip('s'))}s?\b", said)
+        """Suggest commands for an unknown word, preferring similar spellings to summaries that contain the word."""
+        summaries = {name: summary.lower() for section in COMMANDS.values() for name, (summary, *_) in section.items()}
+        related = [
+            name
+            for name, summary in summaries.items()
+            if re.search(rf"\b{re.escape(word.lower().rstrip('s'))}s?\b", summary)
         ]
-        return similar(word, told, 1, least=0.8) or about[:2] or similar(word, told)
+        return similar(word, summaries, 1, least=0.8) or related[:2] or similar(word, summaries)
 
     def forms(self, ctx: click.Context) -> list[str]:
         return self.list_commands(ctx)
@@ -179,7 +181,7 @@ class Application(Group):
         widest = max(map(len, self.list_commands(ctx)))
         for heading, section in COMMANDS.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(widest), said) for name, (said, *_) in section.items()])
+                formatter.write_dl([(name.ljust(widest), summary) for name, (summary, *_) in section.items()])
         click.Command.format_options(self, ctx, formatter)
 
 
@@ -204,12 +206,12 @@ def _complete_names(kinds: str, params: dict[str, Any], prefix: str) -> list[Any
 
 
 def application() -> Application:
-    """The application, with no command loaded yet."""
+    """Create the application without loading any command."""
     flag = partial(click.Option, is_flag=True, is_eager=True, expose_value=False)
     options: list[click.Parameter] = [
-        flag(["--version"], callback=_version, help="Show the release and exit."),
-        flag(["--install-completion"], callback=_completion, help="Let Tab complete commands and names here."),
-        flag(["--show-completion"], callback=_completion, help="Show what that installs."),
+        flag(["--version"], callback=_version, help="Show the version and exit."),
+        flag(["--install-completion"], callback=_completion, help="Install tab completion for the current shell."),
+        flag(["--show-completion"], callback=_completion, help="Print the tab completion script."),
     ]
     return Application(
         "ringrift-node", params=options, help=HELP, epilog=EXIT_CODES, context_settings={"obj": _complete_names}
@@ -217,28 +219,28 @@ def application() -> Application:
 
 
 def __getattr__(name: str) -> Any:
-    """`app`: the application with all commands loaded."""
+    """Create the module attribute `app`, the application with all commands loaded, on first access."""
     if name != "app":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    made = application()
+    root = application()
     for command in (
-        *made.list_commands(click.Context(made)),
+        *root.list_commands(click.Context(root)),
         *(alias for alias in cli_names.COMMANDS if " " not in alias),
     ):
-        made.get_command(click.Context(made), command)
-    globals()["app"] = made
-    return made
+        root.get_command(click.Context(root), command)
+    globals()["app"] = root
+    return root
 
 
 def run() -> None:
-    """Run the command line; exits the process."""
-    asked = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
-    if asked.startswith("complete_"):
+    """Run the command-line interface and exit the process."""
+    completion_request = os.environ.get("_RINGRIFT_NODE_COMPLETE", "")
+    if completion_request.startswith("complete_"):
         from ringrift_cluster.cli.core import completion
 
-        raise SystemExit(not completion.answer_former(application(), asked.removeprefix("complete_")))
+        raise SystemExit(not completion.answer_former(application(), completion_request.removeprefix("complete_")))
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
-            # A character that the terminal cannot show is printed as its number.
+            # Print characters that the terminal cannot encode as escape sequences.
             stream.reconfigure(errors="backslashreplace")
     application()(prog_name="ringrift-node")

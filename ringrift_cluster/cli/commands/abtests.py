@@ -1,4 +1,4 @@
-"""Commands for tests of two players."""
+"""Commands for A/B tests between two players."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ from ringrift_cluster.cli.render.table import Printable
 from ringrift_cluster.protocol.abtests import AbTest, NewAbTest
 from ringrift_cluster.protocol.match_plans import PlanFilter
 
-app = Group(help="Tests of two models, or of one model with two settings.")
+app = Group(help="Compare two models, or one model with two search settings.")
 
-PLAYER = "champion, g12, the first digits of a sha256, random; g12@gumbel-mcts:64 says how it is played."
+PLAYER = (
+    "First player: champion, random, a generation such as g12, or a SHA-256 prefix."
+    " Append search settings as in g12@gumbel-mcts:64."
+)
 
 
 @app.command("start")
@@ -23,16 +26,16 @@ def start(
     call: CliCall,
     config: Config,
     model_a: Annotated[str, Argument(help=PLAYER, names="model")],
-    model_b: Annotated[str, Argument(help="The other one.", names="model")],
-    games: Annotated[int, Option(help="Games at most.", min=2)] = 1_000,
-    fixed: Annotated[bool, Option("--fixed", help="Play all games, also when the answer is known before.")] = False,
-    elo: Annotated[int, Option(help="The difference that matters.", min=1, max=4_000)] = 35,
-    confidence: Annotated[float, Option(help="How sure the answer is to be.", min=0.501, max=0.999)] = 0.95,
-    test_id: Annotated[str | None, Option("--id", help="The id. The same id again starts nothing.")] = None,
-    description: Annotated[str, Option(help="What it is for.")] = "",
+    model_b: Annotated[str, Argument(help="Second player, in the same format.", names="model")],
+    games: Annotated[int, Option(help="Maximum number of games.", min=2)] = 1_000,
+    fixed: Annotated[bool, Option("--fixed", help="Play all games, even if the result is clear earlier.")] = False,
+    elo: Annotated[int, Option(help="Smallest Elo difference to detect.", min=1, max=4_000)] = 35,
+    confidence: Annotated[float, Option(help="Required confidence level.", min=0.501, max=0.999)] = 0.95,
+    test_id: Annotated[str | None, Option("--id", help="Test ID. Reusing an ID does not start a second test.")] = None,
+    description: Annotated[str, Option(help="Purpose of the test.")] = "",
 ) -> None:
-    """Find out which of two players is stronger, and by how much."""
-    new = NewAbTest(
+    """Measure the Elo difference between two players."""
+    request = NewAbTest(
         test_id=test_id,
         config=config,
         model_a=model_a,
@@ -43,14 +46,15 @@ def start(
         confidence_threshold=confidence,
         description=description,
     )
-    call.emit(call.client.abtest_start(new), _started_lines)
+    call.emit(call.client.abtest_start(request), _started_lines)
 
 
 @app.command("show")
 def show(
-    call: CliCall, test_id: Annotated[str, Argument(help="The test; the newest one when left out.", ids="abtest")] = ""
+    call: CliCall,
+    test_id: Annotated[str, Argument(help="The A/B test ID. Default: the newest test.", ids="abtest")] = "",
 ) -> None:
-    """Show how much stronger the first player is, by now."""
+    """Show the current result of an A/B test."""
     call.emit(call.client.abtest(test_id), _test_lines)
 
 
@@ -66,8 +70,9 @@ def _test_lines(value: AbTest) -> Iterable[Printable]:
         yield value.description
     yield f"{a} against {b}: {value.wins_a} won, {value.draws} drawn, {value.wins_b} lost"
     if value.games:
-        sure = f"{100 * value.confidence:.3g} %"
-        yield f"{a} beside {b}: {value.elo:+.0f} Elo, {sure} interval {value.elo_low:+.0f} to {value.elo_high:+.0f}"
+        level = f"{100 * value.confidence:.3g} %"
+        interval = f"{level} confidence interval {value.elo_low:+.0f} to {value.elo_high:+.0f}"
+        yield f"{a} relative to {b}: {value.elo:+.0f} Elo, {interval}"
 
 
 def _difference(value: AbTest) -> str:
@@ -78,14 +83,14 @@ def _difference(value: AbTest) -> str:
 def listing(
     call: CliCall,
     config: OfConfig = "",
-    status: Annotated[str, Option(help="running, completed, cancelled or abandoned.")] = "",
+    status: Annotated[str, Option(help="Filter by status: running, completed, cancelled or abandoned.")] = "",
     limit: Limit = 50,
 ) -> None:
-    """List tests, newest first."""
-    found = call.client.abtests(PlanFilter(config=config, status=status, limit=limit))
+    """List A/B tests, newest first."""
+    page = call.client.abtests(PlanFilter(config=config, status=status, limit=limit))
     columns = "test=test_id config status a b games elo_of_a verdict"
     players = {"a": lambda row: row.names[row.a], "b": lambda row: row.names[row.b]}
-    call.emit_list(found, columns, {**players, "elo_of_a": _difference}, config=config)
+    call.emit_list(page, columns, {**players, "elo_of_a": _difference}, config=config)
 
 
 @app.command("cancel")
@@ -94,5 +99,5 @@ def cancel(
     test_id: Annotated[str, Argument(help="The A/B test ID, or a unique prefix.", ids="abtest")],
     reason: Reason = "",
 ) -> None:
-    """End a test. Games that were counted stay in the ratings."""
+    """Cancel an A/B test. Games that were already recorded still count toward the ratings."""
     call.emit(call.client.abtest_cancel(test_id, reason), outcome_line(f"{test_id} is cancelled"))

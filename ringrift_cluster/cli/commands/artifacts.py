@@ -1,4 +1,4 @@
-"""Commands for files and their copies on the nodes."""
+"""Commands for artifacts (stored files) and their copies on the nodes."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from ringrift_cluster.cli.render.output import outcome_line
 from ringrift_cluster.cli.render.table import Cells, Printable, Table
 from ringrift_cluster.protocol.artifacts import NodeFiles, SyncStatus
 
-app = Group(help="Files: where they are, and missing copies.")
+app = Group(help="Manage stored files and their copies.")
 app.command("remove")(remove_artifacts)
 
-#: what a node holds
+#: Cell formatters for the per-node summary of stored files.
 HELD: Cells = {
     "quota": lambda row: size(row.quota_bytes) if row.quota_bytes else "",
     "doubted": lambda row: row.doubted or "",
     "what": lambda row: [f"{share.files} {share.kind} {share.config}".strip() for share in row.shares],
 }
 
-After = Annotated[str, Option(help="Continue there: the value that the last answer gave.")]
+After = Annotated[str, Option(help="Pagination cursor printed with the previous page.")]
 
 
 @app.command("list")
@@ -36,23 +36,23 @@ def list_(
     limit: Limit = 100,
     after: After = "",
 ) -> None:
-    """List files, newest first, and the nodes that have them."""
-    found = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
+    """List files, newest first, and the nodes that store them."""
+    page = call.client.artifacts(kind=kind, config=config, node_id=node, limit=limit, after=after)
     columns = "digest kind config size=size_bytes:bytes holders doubted"
-    note = f"{many(found.total, 'file')} in all{_more(found.next)}"
-    call.emit_list(found, columns, note=note, config=config)
-    if kind and not found.artifacts:
+    note = f"{many(page.total, 'file')} in total{_more(page.next)}"
+    call.emit_list(page, columns, note=note, config=config)
+    if kind and not page.artifacts:
         note_others("kind", kind, (row.kind for row in call.client.artifacts(limit=1000).artifacts))
 
 
 def _more(after: str | int) -> str:
-    return f"; go on with --after {after}" if after else ""
+    return f"; continue with --after {after}" if after else ""
 
 
 @app.command()
 def manifest(
     call: CliCall,
-    node: Annotated[str, Argument(help="The node; without it a summary of all nodes.")] = "",
+    node: Annotated[str, Argument(help="The node ID. Default: a summary of all nodes.")] = "",
     limit: Limit = 100,
     after: After = "",
 ) -> None:
@@ -60,10 +60,10 @@ def manifest(
     if node:
         call.emit(call.client.node_files(node, limit=limit, after=after), _node_file_lines)
     else:
-        found = call.client.manifest(limit=limit, after=after)
+        page = call.client.manifest(limit=limit, after=after)
         columns = "node=node_id status files size=size_bytes:bytes quota doubted what"
-        note = f"{many(found.total_files, 'file')} in all{_more(found.next)}"
-        call.emit_list(found, columns, HELD, note=note)
+        note = f"{many(page.total_files, 'file')} in total{_more(page.next)}"
+        call.emit_list(page, columns, HELD, note=note)
 
 
 def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
@@ -74,19 +74,19 @@ def _node_file_lines(value: NodeFiles) -> Iterable[Printable]:
             "players": lambda row: row.players or "",
             "games": lambda row: row.game_count or "",
             "path": lambda row: row.path if row.path != row.hash else "",
-            "note": lambda row: "doubted" if row.doubted else "",
+            "note": lambda row: "unverified" if row.doubted else "",
         },
     )
-    held = value.manifest
-    yield f"{held.node_id} holds {many(held.files, 'file')}, {size(held.size_bytes)}" + _more(value.next)
+    summary = value.manifest
+    yield f"{summary.node_id} holds {many(summary.files, 'file')}, {size(summary.size_bytes)}" + _more(value.next)
 
 
 @app.command()
 def status(
     call: CliCall,
-    after: Annotated[int, Option(help="Continue there: the value that the last answer gave.", min=0)] = 0,
+    after: Annotated[int, Option(help="Pagination cursor printed with the previous page.", min=0)] = 0,
 ) -> None:
-    """Show missing copies, lost and damaged files. Also what the asked node copies now."""
+    """Show missing copies and lost or corrupt files. Also shows the current transfers of the queried node."""
     call.emit(call.client.sync_status(after=after), _sync_lines)
 
 
@@ -96,29 +96,29 @@ def _sync_lines(value: SyncStatus) -> Iterable[Printable]:
     if value.missing:
         yield Table.of(value.missing, "digest kind size=size_bytes:bytes to=target via from=sources")
     for digest in value.lost:
-        yield f"lost: {digest} is on no node that is there"
+        yield f"lost: no available node has a copy of {digest}"
     for row in value.doubted:
-        yield f"doubted: {row.digest} of {', '.join(row.holders)}"
-    rooms = (
+        yield f"unverified: {row.digest} on {', '.join(row.holders)}"
+    usage = (
         f"{r.node_id} {size(r.held_bytes)}/{size(r.quota_bytes) if r.quota_bytes else '-'}" for r in value.storage_nodes
     )
-    yield f"storage: {', '.join([*rooms, *value.stores]) or 'no node'}"
-    own = value.node
-    if own is not None:
-        fetching = ", ".join(f"{short(one.digest)} {size(one.received_bytes)}" for one in own.fetching)
+    yield f"storage: {', '.join([*usage, *value.stores]) or 'no node'}"
+    local = value.node
+    if local is not None:
+        fetching = ", ".join(f"{short(transfer.digest)} {size(transfer.received_bytes)}" for transfer in local.fetching)
         yield (
-            f"{value.node_id}: {many(own.files, 'file')}, {size(own.used_bytes)}; "
-            f"{many(own.waiting, 'copy', 'copies')} to make, fetching "
-            f"{fetching or 'nothing'}, {own.copied} copied, {own.sent} sent, {own.evicted} evicted"
+            f"{value.node_id}: {many(local.files, 'file')}, {size(local.used_bytes)}; "
+            f"{many(local.waiting, 'copy', 'copies')} to make, fetching "
+            f"{fetching or 'nothing'}, {local.copied} copied, {local.sent} sent, {local.evicted} evicted"
         )
-        if own.last_error:
-            yield f"{value.node_id} said last: {own.last_error}"
+        if local.last_error:
+            yield f"last error on {value.node_id}: {local.last_error}"
 
 
 @app.command()
 def sync(call: CliCall, reason: Reason = "") -> None:
-    """Have every node check its files now and make missing copies."""
-    call.emit(call.client.sync(reason=reason), outcome_line("every node looks at its files now"))
+    """Check files on all nodes now and create missing copies."""
+    call.emit(call.client.sync(reason=reason), outcome_line("every node is checking its files"))
 
 
 app.command()(orphans.orphans)

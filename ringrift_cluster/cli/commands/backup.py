@@ -17,7 +17,7 @@ from executors.storage.store import BlobStore
 from ringrift_cluster.cli.commands import backup_files
 from ringrift_cluster.cli.core.command import Argument, Option
 from ringrift_cluster.cli.core.context import EXIT_UNAVAILABLE, EXIT_USAGE, CliCall, Json, fail, why_unusable
-from ringrift_cluster.cli.render.format import size
+from ringrift_cluster.cli.render.format import many, size
 from ringrift_cluster.cli.render.output import emit, print_text
 from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.client import Client
@@ -31,12 +31,12 @@ from statemachine.types import VoterInfo
 if TYPE_CHECKING:
     from ringrift_cluster.raft.recovery import NewCluster
 
-#: how long a request for an artifact is retried; the node may first have to fetch it from another node or a bucket
+#: How long to retry an artifact download. The node may first have to fetch the file from another node or a bucket.
 DOWNLOAD_RETRY_S = 600.0
 
 
 class Backup(Struct, frozen=True):
-    """A verified backup file, and the log entry up to which it has the state."""
+    """A verified backup file, and the last Raft log entry that its state includes."""
 
     file: str
     cluster_id: str
@@ -45,35 +45,36 @@ class Backup(Struct, frozen=True):
     digest: str
     rows: int
     size_bytes: int
-    #: the artifacts in it, and those that could not be fetched
+    #: The artifacts in the backup, and the artifacts that could not be fetched.
     files: tuple[BackupFile, ...] = ()
     missing: tuple[BackupFile, ...] = ()
 
 
 def backup(
     call: CliCall,
-    file: Annotated[Path, Argument(help="Where it goes; an earlier file of that name is replaced once it is whole.")],
+    file: Annotated[Path, Argument(help="Output file. An existing file is replaced once the backup is complete.")],
     with_files: Annotated[
         bool, Option("--with-files", help="Include champions, kept models and the project code in use.")
     ] = False,
     allow_missing: Annotated[
-        bool, Option("--allow-missing", help="With --with-files: write the backup even if one of those is unavailable.")
+        bool, Option("--allow-missing", help="With --with-files, write the backup even if a file is unavailable.")
     ] = False,
 ) -> None:
-    """Copy the whole state of a running cluster into a file, optionally with its models and code.
+    """Back up the cluster state to a file. Models and code can be included.
 
-    It holds everything that was acknowledged before the command began. The file is verified before it gets its name.
+    The backup contains every change that was acknowledged before the command started. It is written under a temporary
+    name, verified, and then renamed.
 
-    Exit code 3: the cluster or a required file is unavailable; an earlier backup of that name is kept.
+    Exit code 3 means that the cluster or a required file is unavailable. An existing backup with the same name is kept.
     """
     if allow_missing and not with_files:
         raise fail("--allow-missing applies only to a backup with files; add --with-files.", EXIT_USAGE)
-    # One fixed name, so that the next backup removes what a killed one has left.
+    # The name is fixed so that the next backup removes the leftovers of a killed backup.
     scratch = file.with_name(f"{file.name}.download")
     draft, manifest = file.with_name(f"{file.name}.part"), BackupManifest()
     try:
         with call.connect() as client:
-            head, machine = _fetch_state(client.backup(), draft)
+            header, machine = _fetch_state(client.backup(), draft)
         if with_files:
             with call.connect(retry_s=DOWNLOAD_RETRY_S) as client:
                 manifest = _add_files(client, machine, draft, scratch)
@@ -85,19 +86,19 @@ def backup(
         raise fail(f"the backup {file} cannot be written: {trouble_with(file, error)}.", EXIT_USAGE) from error
     finally:
         draft.unlink(missing_ok=True)
-    taken = Backup(
+    result = Backup(
         file=str(file),
-        cluster_id=head.cluster_id,
-        index=head.index,
-        term=head.term,
-        digest=head.chain.hex(),
-        rows=sum(head.rows.values()),
+        cluster_id=header.cluster_id,
+        index=header.index,
+        term=header.term,
+        digest=header.chain.hex(),
+        rows=sum(header.rows.values()),
         size_bytes=file.stat().st_size,
         files=manifest.files,
         missing=manifest.missing,
     )
     _warn_of_missing(manifest)
-    call.emit(taken, _backup_lines)
+    call.emit(result, _backup_lines)
 
 
 @contextmanager
@@ -117,7 +118,9 @@ def _fetch_state(chunks: Iterator[bytes], draft: Path) -> tuple[Header, StateMac
         with draft.open("rb") as source:
             return read(source)
     except SnapshotDamaged as error:
-        raise fail(f"what arrived is no whole backup: {error}; take it again.", EXIT_UNAVAILABLE) from error
+        raise fail(
+            f"the downloaded backup is incomplete or corrupt: {error}; run the command again.", EXIT_UNAVAILABLE
+        ) from error
 
 
 def _add_files(client: Client, machine: StateMachine, draft: Path, scratch: Path) -> BackupManifest:
@@ -151,7 +154,7 @@ def _warn_of_missing(manifest: BackupManifest) -> None:
 
 
 def _backup_lines(value: Backup) -> Iterable[Printable]:
-    yield f"{value.file} holds cluster {value.cluster_id} as of entry {value.index}"
+    yield f"{value.file} contains cluster {value.cluster_id} as of Raft log entry {value.index}"
     yield f"{value.rows} rows, {size(value.size_bytes)}"
     yield f"digest {value.digest}"
     yield from _file_lines(value.files)
@@ -162,21 +165,21 @@ def _file_lines(files: Sequence[BackupFile]) -> Iterable[Printable]:
         yield Table(("file", "size", "role"), [(file.digest[:12], size(file.size_bytes), file.role) for file in files])
 
 
-Tls = Annotated[bool, Option("--tls", help="That voter serves HTTPS: it is started with --tls-cert.")]
+Tls = Annotated[bool, Option("--tls", help="The voter serves HTTPS (it is started with --tls-cert).")]
 
 
 def one_voter(text: str, option: str, *, tls: bool) -> Member:
-    """The first voter of a new cluster, as `id=host:port[/raft-port]`."""
+    """Parse the first voter of a new cluster from `id=host:port[/raft-port]`."""
     if "," in text:
         raise fail(
-            f"{option} takes one voter: a new cluster begins with one, and the others are added to it.", EXIT_USAGE
+            f"{option} accepts only one voter; add the other voters after the new cluster has started.", EXIT_USAGE
         )
     try:
         member = parse_member(text)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
     if "=" not in text:
-        raise fail(f"{option} needs the voter's name as well: {option} NODE={text}", EXIT_USAGE)
+        raise fail(f"{option} must include the voter's node ID: {option} NODE={text}", EXIT_USAGE)
     return replace(member, scheme="https") if tls else member
 
 
@@ -185,19 +188,21 @@ def first_voter(member: Member) -> VoterInfo:
 
 
 def restore(
-    file: Annotated[Path, Argument(help="A file that `backup` wrote.")],
+    file: Annotated[Path, Argument(help="A file created by `backup`.")],
     data_dir: Annotated[Path, Option(help="The data directory of the new cluster's first voter.")],
     cluster: Annotated[
-        str, Option("--cluster", metavar="NODE=HOST:PORT[/RAFT]", help="That voter; more are added once it runs.")
+        str, Option("--cluster", metavar="NODE=HOST:PORT[/RAFT]", help="The first voter. Add more once it is running.")
     ],
     tls: Tls = False,
     as_json: Json = False,
 ) -> None:
-    """Begin a new cluster from a backup. It has an id of its own, so nodes of the old one never mix with it.
+    """Create a new cluster from a backup. The cluster gets a new ID, so nodes of the old cluster cannot join it by
+    accident.
 
     Models and code in the backup are verified and stored in the data directory.
 
-    Exit code 2: the file is damaged, or the data directory holds a voter already; nothing is changed then.
+    Exit code 2 means that the file is corrupt or that the data directory already contains a voter. Nothing is changed
+    in that case.
     """
     from ringrift_cluster.raft.errors import RaftError
     from ringrift_cluster.raft.recovery import restore as begin
@@ -213,7 +218,7 @@ def restore(
             backup_archive.extract(file, manifest, BlobStore(folder))
 
     try:
-        begun = begin(data_dir, first_voter(member), contents.header, contents.machine, add_files)
+        new_cluster = begin(data_dir, first_voter(member), contents.header, contents.machine, add_files)
     except SnapshotDamaged as error:
         raise fail(f"the backup {file} changed while it was read: {error}; restore it again.", EXIT_USAGE) from error
     except (RaftError, OSError) as error:
@@ -223,11 +228,11 @@ def restore(
         yield from _file_lines(manifest.files)
         if contents.manifest is None:
             yield "this backup has no models and no code; they must come from surviving nodes or a bucket"
-        yield from next_steps(begun, member, data_dir)
-        yield "then run `ringrift-node retire NODE` for each node that is lost, so that no work waits for its files"
+        yield from next_steps(new_cluster, member, data_dir)
+        yield "then run `ringrift-node retire NODE` for each lost node, so that no work waits for its files"
 
     _warn_of_missing(manifest)
-    emit({**asdict(begun), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
+    emit({**asdict(new_cluster), "files": manifest.files, "missing": manifest.missing}, as_json, lines)
 
 
 def _load(file: Path) -> Contents:
@@ -236,15 +241,16 @@ def _load(file: Path) -> Contents:
     except OSError as error:
         raise fail(f"the backup {file} cannot be read ({trouble_with(file, error)}).", EXIT_USAGE) from error
     except SnapshotDamaged as error:
-        raise fail(f"the backup {file} is damaged: {error}; use another one.", EXIT_USAGE) from error
+        raise fail(f"the backup {file} is damaged: {error}; use another backup.", EXIT_USAGE) from error
 
 
-def next_steps(begun: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
-    """The new cluster, and how to start its voter."""
-    yield f"cluster {begun.cluster_id} begins at entry {begun.index} with {begun.rows} rows"
-    yield f"its one voter is {begun.node_id}"
-    if begun.kept:
-        yield f"the old files are in {begun.kept}"
-    where = f"{member.id}={member.address}/{member.raft_port}"
-    yield f"start it: `ringrift-node serve --node-id {member.id} --cluster {where} --data-dir {data_dir}`"
-    yield "with its other flags as before (certificates, secret, bind)"
+def next_steps(new_cluster: NewCluster, member: Member, data_dir: Path) -> Iterable[Printable]:
+    """Describe the new cluster and how to start its voter."""
+    rows = many(new_cluster.rows, "row")
+    yield f"cluster {new_cluster.cluster_id} starts at Raft log entry {new_cluster.index} with {rows}"
+    yield f"its only voter is {new_cluster.node_id}"
+    if new_cluster.kept:
+        yield f"the old files are in {new_cluster.kept}"
+    voter_spec = f"{member.id}={member.address}/{member.raft_port}"
+    yield f"start the voter: `ringrift-node serve --node-id {member.id} --cluster {voter_spec} --data-dir {data_dir}`"
+    yield "add the other flags that it used before (certificates, secret, bind address)"

@@ -1,4 +1,4 @@
-"""Commands for branches: other ways of learning beside a config."""
+"""Commands for experiment branches, which fork a game config to train with different settings."""
 
 from __future__ import annotations
 
@@ -40,62 +40,66 @@ from ringrift_cluster.protocol.branches import (
 )
 
 app = Group(
-    help="""Other ways of learning beside a config.
+    help="""Run training experiments that fork a game config.
 
-    A branch has the settings of its config but for what you name, its own models and games, and a part of the machines.
+    A branch inherits the settings of its config, except those that you override. It has its own models and games, and
+    a share of the machines.
     """
 )
 
-Name = Annotated[str, Argument(help="The branch.", names="branch")]
+Name = Annotated[str, Argument(help="The branch name.", names="branch")]
 
 
 def hours(text: str) -> float:
-    """Machine time that somebody types; none at all is a slip, and no way to say that nothing ends it."""
-    found = number(text)
-    if found < LEAST_GPU_HOURS:
-        raise click.BadParameter(f"{text!r} is less than {LEAST_GPU_HOURS} hours.")
-    return found
+    """Parse a budget in GPU hours. Zero is rejected as a likely mistake; it does not mean unlimited."""
+    budget = number(text)
+    if budget < LEAST_GPU_HOURS:
+        raise click.BadParameter(f"{text!r} is less than the minimum of {LEAST_GPU_HOURS} hours.")
+    return budget
 
 
 @app.command("start")
 def start(
     call: CliCall,
     config: Config,
-    name: Annotated[str, Argument(help="What it shall be called; as a config it is CONFIG.NAME.")],
+    name: Annotated[str, Argument(help="Name of the new branch. Its game config is named CONFIG.NAME.")],
     changes: Annotated[
         list[str] | None,
-        Argument(help="FIELD=VALUE as `settings show config/CONFIG` has them, such as initial.params.channels=96."),
+        Argument(
+            help="Settings to override, as FIELD=VALUE, such as initial.params.channels=96."
+            " `settings show config/CONFIG` lists the fields."
+        ),
     ] = None,
-    version: Annotated[
-        str, Option(help="The version of the project's code that it runs: first digits of a commit.", names="version")
-    ] = "",
+    version: Annotated[str, Option(help="Project code version to run, as a commit prefix.", names="version")] = "",
     gpu_hours: Annotated[
         float | None,
-        Option(parser=hours, help="What each run may use, in hours of the fastest machine; else until you end it."),
+        Option(parser=hours, help="Budget per run, in hours on the fastest machine. Default: run until cancelled."),
     ] = None,
     runs: Annotated[
         int,
-        Option(help="How many; several tell whether the settings are better, and not one net.", min=1, max=MAX_RUNS),
+        Option(help="Number of runs. Use several to distinguish better settings from chance.", min=1, max=MAX_RUNS),
     ] = 1,
 ) -> None:
-    """Have a config learn in another way beside itself."""
-    found = dict(name_and_value(text, "the change") for text in changes or ())
-    wanted = BranchStart(parent=config, name=name, changes=found, version=version, gpu_hours=gpu_hours or 0, runs=runs)
-    call.emit(call.client.branch_start(wanted), lambda done: _started_lines(done, config, name))
+    """Fork a game config and train it with different settings."""
+    overrides = dict(name_and_value(text, "the change") for text in changes or ())
+    request = BranchStart(
+        parent=config, name=name, changes=overrides, version=version, gpu_hours=gpu_hours or 0, runs=runs
+    )
+    call.emit(call.client.branch_start(request), lambda result: _started_lines(result, config, name))
 
 
-def _started_lines(done: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
-    every = [*done.branches, *done.controls]
-    yield f"{', '.join(done.branches)} {'learns' if len(done.branches) == 1 else 'learn'} beside {config}"
-    if done.repeat:
-        yield "it was started before, and nothing new was"
-    if done.controls:
-        yield f"compared with {many(len(done.controls), 'run')} without changes: {', '.join(done.controls)}"
-    hours = f" of {done.gpu_hours:g} GPU hours{' each' if len(every) > 1 else ''}" if done.gpu_hours else ""
-    until = "" if hours else ", until somebody ends them" if len(every) > 1 else ", until somebody ends it"
-    others = " and its other branches" if done.sharing > len(every) + 1 else ""
-    alike = f"with the game itself{others} {done.sharing} share its machines alike"
-    yield f"{many(len(every), 'run')}{hours}{until}; {alike}"
+def _started_lines(result: BranchesStarted, config: str, name: str) -> Iterable[Printable]:
+    runs = [*result.branches, *result.controls]
+    yield f"{', '.join(result.branches)} {'is' if len(result.branches) == 1 else 'are'} training alongside {config}"
+    if result.repeat:
+        yield "the branch already exists; no new runs were started"
+    if result.controls:
+        yield f"compared with {many(len(result.controls), 'control run')}: {', '.join(result.controls)}"
+    hours = f" of {result.gpu_hours:g} GPU hours{' each' if len(runs) > 1 else ''}" if result.gpu_hours else ""
+    until = "" if hours else ", until cancelled"
+    others = " and its other branches" if result.sharing > len(runs) + 1 else ""
+    sharing = f"{result.sharing} configs, including the parent{others}, share the parent's machines equally"
+    yield f"{many(len(runs), 'run')}{hours}{until}; {sharing}"
     yield f"ringrift-node branch show {config} {name}"
 
 
@@ -106,110 +110,117 @@ def population(
     vary: Annotated[
         list[str],
         Option(
-            help="FIELD=RANGE, several times for several: training.stage.params.learning_rate=1e-4..1e-2,log or =2..8."
+            help="Setting to vary, as FIELD=RANGE, such as training.stage.params.learning_rate=1e-4..1e-2,log or"
+            " FIELD=2..8. May be repeated."
         ),
     ],
     gpu_hours: Annotated[
-        float, Option(parser=hours, help="What all members may use together, in hours of the fastest machine.")
+        float, Option(parser=hours, help="Total budget for all members, in hours on the fastest machine.")
     ],
-    size: Annotated[int, Option(help="How many members.", min=2, max=MAX_MEMBERS)] = 4,
-    name: Annotated[str, Option(help="What it shall be called.")] = "population",
+    size: Annotated[int, Option(help="Number of branches in the population.", min=2, max=MAX_MEMBERS)] = 4,
+    name: Annotated[str, Option(help="Name of the population.")] = "population",
 ) -> None:
-    """Find good settings while learning, with several branches."""
+    """Tune settings with population-based training."""
     ranges = dict(name_and_value(text, "--vary") for text in vary)
-    wanted = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
-    call.emit(call.client.population_start(wanted), lambda done: _population_lines(done, config, name))
+    request = PopulationStart(parent=config, name=name, size=size, vary=ranges, gpu_hours=gpu_hours)
+    call.emit(call.client.population_start(request), lambda result: _population_lines(result, config, name))
 
 
-def _population_lines(done: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
-    fields = list(next(iter(done.members.values())))
-    yield Table(["member", *fields], [(member, *values.values()) for member, values in done.members.items()])
-    if done.repeat:
-        yield "it was started before, and nothing new was"
-    yield f"{many(len(done.members), 'member')} with {done.gpu_hours:g} GPU hours together"
+def _population_lines(result: PopulationStarted, config: str, name: str) -> Iterable[Printable]:
+    fields = list(next(iter(result.members.values())))
+    yield Table(["member", *fields], [(member, *values.values()) for member, values in result.members.items()])
+    if result.repeat:
+        yield "the population already exists; no new members were started"
+    yield f"{many(len(result.members), 'member')} with {result.gpu_hours:g} GPU hours in total"
     yield f"ringrift-node branch show {config} {name}"
 
 
 @app.command("list")
 def listing(call: CliCall, config: OfConfig = "", limit: Limit = 50) -> None:
     """List branches, newest first."""
-    found = call.client.branches(BranchFilter(config=config, limit=limit))
+    page = call.client.branches(BranchFilter(config=config, limit=limit))
     cells = {
         "status": _status,
         "differs": lambda row: ", ".join(_differences(row)),
         "GPU_hours": lambda row: Quantity(_hours(row.runs, row.population.gpu_hours if row.population else 0)),
         "reading": lambda row: row.readings[0].sentence if row.readings else row.next,
     }
-    call.emit_list(found, "branch=name config=parent status GPU_hours differs reading", cells, config=config)
+    call.emit_list(page, "branch=name config=parent status GPU_hours differs reading", cells, config=config)
 
 
 def _status(row: BranchView) -> str:
-    """The status of a branch whose runs may have ended in several ways."""
+    """Return the distinct statuses of a branch's runs, separated by commas."""
     return ", ".join(dict.fromkeys(run.status for run in row.runs))
 
 
 def _differences(row: BranchView) -> Iterable[str]:
     if row.population is not None:
         return [f"{path}={text}" for path, text in row.population.vary.items()]
-    return dict.fromkeys(f"{one.field}={one.value}" for run in row.runs for one in run.differences)
+    return dict.fromkeys(f"{difference.field}={difference.value}" for run in row.runs for difference in run.differences)
 
 
-def _hours(runs: list[BranchRun], together: float = 0) -> str:
-    """What runs have used, of what they were promised."""
-    promised = together or sum(run.promised_gpu_hours for run in runs)
-    return f"{sum(run.gpu_hours for run in runs):.3g}{f'/{promised:g}' if promised else ''}"
+def _hours(runs: list[BranchRun], shared_budget: float = 0) -> str:
+    """Format the GPU hours that the runs have used, followed by their budget if they have one."""
+    budget = shared_budget or sum(run.promised_gpu_hours for run in runs)
+    return f"{sum(run.gpu_hours for run in runs):.3g}{f'/{budget:g}' if budget else ''}"
 
 
 @app.command("show")
 def show(
     call: CliCall,
     config: Config,
-    name: Annotated[str, Argument(help="One branch; all of the config when left out.", names="branch")] = "",
+    name: Annotated[str, Argument(help="The branch name. Default: all branches of the config.", names="branch")] = "",
 ) -> None:
-    """Show how branches differ, and whether they learn better."""
-    found = call.client.branches(BranchFilter(config=config, name=name))
-    if not found.branches:
+    """Compare the settings and results of branches."""
+    page = call.client.branches(BranchFilter(config=config, name=name))
+    if not page.branches:
         note_unknown(call.client, config)
-        known = ", ".join(row.name for row in call.client.branches(BranchFilter(config=config)).branches)
-        which = f"is called {name!r}; known are {known}" if name and known else "exists"
-        raise fail(f"no branch of {config} {which}.", EXIT_NOT_FOUND)
-    call.emit(found, lambda value: [line for row in value.branches for line in _detail_lines(row)])
+        names = ", ".join(row.name for row in call.client.branches(BranchFilter(config=config)).branches)
+        problem = f"has no branch {name!r}; existing branches: {names}" if name and names else "has no branches"
+        raise fail(f"{config} {problem}.", EXIT_NOT_FOUND)
+    call.emit(page, lambda value: [line for row in value.branches for line in _detail_lines(row)])
 
 
-def _detail_lines(row: BranchView) -> Iterable[Printable]:
-    yield f"{row.parent}.{row.name}: {_status(row)}"
-    seen = {one.field: one for run in row.runs for one in run.differences}
-    if row.population is not None:
-        yield from _history_lines(row.population)
-    elif seen:
-        taken = any(run.status == "taken over" for run in row.runs)
-        names = ["field", row.name, f"{row.parent} before" if taken else row.parent]
-        yield Table(names, [(one.field, one.value, one.parent or "not set") for one in seen.values()])
+def _detail_lines(branch: BranchView) -> Iterable[Printable]:
+    yield f"{branch.parent}.{branch.name}: {_status(branch)}"
+    differences = {change.field: change for run in branch.runs for change in run.differences}
+    if branch.population is not None:
+        yield from _history_lines(branch.population)
+    elif differences:
+        promoted = any(run.status == "taken over" for run in branch.runs)
+        names = ["field", branch.name, f"{branch.parent} before" if promoted else branch.parent]
+        yield Table(
+            names, [(change.field, change.value, change.parent or "not set") for change in differences.values()]
+        )
     yield Table(
         ["run", "status", "GPU hours", "games", "champion", "reason"],
-        [(run.branch, run.status, Quantity(_hours([run])), run.games, _champion(run), run.reason) for run in row.runs],
+        [
+            (run.branch, run.status, Quantity(_hours([run])), run.games, _champion(run), run.reason)
+            for run in branch.runs
+        ],
     )
-    for one in row.readings:
-        yield f"at equal {one.at}, {one.spent} each: {one.sentence}"
-    if row.next:
-        yield row.next
+    for comparison in branch.readings:
+        yield f"at equal {comparison.at}, {comparison.spent} each: {comparison.sentence}"
+    if branch.next:
+        yield branch.next
 
 
 def _history_lines(row: PopulationView) -> Iterable[Printable]:
-    """Each round with its members, the strongest first, and who went on from whom."""
+    """Describe each round: the members, strongest first, and which member was restarted from which."""
     for path, text in row.vary.items():
         yield f"varies {path}={text}"
-    for one in row.rounds:
-        yield f"after {one.gpu_hours:.3g} GPU hours{'' if one.members else ': all had one champion, or nobody played'}"
-        if one.members:
+    for round_ in row.rounds:
+        remark = "" if round_.members else ": all members had the same champion, or no games were played"
+        yield f"after {round_.gpu_hours:.3g} GPU hours{remark}"
+        if round_.members:
             members = [
                 (member.branch, f"{member.elo:+} ± {member.stderr}", *member.settings.values())
-                for member in one.members
+                for member in round_.members
             ]
             yield Table(["member", "Elo", *(path.rpartition(".")[2] for path in row.vary)], members)
-        if one.weakest:
-            values = ", ".join(f"{path.rpartition('.')[2]}={value}" for path, value in one.settings.items())
-            yield f"{one.weakest} went on from {one.strongest} with {values}"
+        if round_.weakest:
+            values = ", ".join(f"{path.rpartition('.')[2]}={value}" for path, value in round_.settings.items())
+            yield f"{round_.weakest} was restarted from {round_.strongest} with {values}"
 
 
 def _champion(run: BranchRun) -> str:
@@ -218,35 +229,35 @@ def _champion(run: BranchRun) -> str:
 
 @app.command("promote")
 def promote(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
-    """Have a config go on with what a branch has.
+    """Apply a branch to its parent game config.
 
-    That is its settings, its version of the code, its champion and its games.
+    The config takes over the branch's settings, code version, champion and games.
     """
-    done = call.client.branch_take_over(config, name, reason)
-    call.emit(done, lambda done: _moved_lines(done, config, f"with what {done.branch} has"))
+    result = call.client.branch_take_over(config, name, reason)
+    call.emit(result, lambda moved: _moved_lines(moved, config, f"now continues from branch {moved.branch}"))
 
 
 @app.command("rollback")
 def rollback(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
-    """Give a config back what it had before it took over a branch."""
-    done = call.client.branch_take_back(config, name, reason)
-    call.emit(done, lambda done: _moved_lines(done, config, f"as before it took over {done.branch}"))
+    """Undo the promotion of a branch."""
+    result = call.client.branch_take_back(config, name, reason)
+    call.emit(result, lambda moved: _moved_lines(moved, config, f"was restored to before {moved.branch} was promoted"))
 
 
-def _moved_lines(done: BranchMoved, config: str, how: str) -> Iterable[Printable]:
-    yield f"{config} goes on {how} (entry {done.index})"
-    if done.champion != done.previous:
-        yield f"champion: {short(done.champion)}{f' in place of {short(done.previous)}' if done.previous else ''}"
-    yield f"changed settings: {', '.join(done.settings) or 'none'}"
-    for project in (name.removeprefix("project/") for name in done.settings if name.startswith("project/")):
+def _moved_lines(result: BranchMoved, config: str, description: str) -> Iterable[Printable]:
+    yield f"{config} {description} (entry {result.index})"
+    if result.champion != result.previous:
+        yield f"champion: {short(result.champion)}{f' in place of {short(result.previous)}' if result.previous else ''}"
+    yield f"changed settings: {', '.join(result.settings) or 'none'}"
+    for project in (name.removeprefix("project/") for name in result.settings if name.startswith("project/")):
         yield f"the code version changed for every config that uses the project {project}"
 
 
 @app.command("cancel")
 def cancel(call: CliCall, config: Config, name: Name, reason: Reason = DEFAULT_REASON) -> None:
-    """End a branch with its other runs, or one of these. Models and games stay."""
+    """Cancel all runs of a branch, or a single run. Models and games are kept."""
     call.emit(call.client.branch_end(config, name, reason), _ended_lines)
 
 
-def _ended_lines(done: BranchesEnded) -> Iterable[Printable]:
-    yield f"{', '.join(done.ended)} ended" if done.ended else "it was over already"
+def _ended_lines(result: BranchesEnded) -> Iterable[Printable]:
+    yield f"cancelled {', '.join(result.ended)}" if result.ended else "the branch has already finished"

@@ -35,25 +35,25 @@ from ringrift_cluster.security.certs import (
     serials,
 )
 
-app = Group(help="The cluster's own certificate authority.")
+app = Group(help="Manage the cluster's certificate authority (CA).")
 
-#: the name of the authority's own files
+#: Base name of the CA's certificate, key and revocation list.
 AUTHORITY = "ca"
-#: copies of issued certificates by serial number, so that replaced ones can be revoked
+#: Subdirectory that keeps every issued certificate by serial number, so that replaced certificates can be revoked.
 ISSUED = "issued"
 
 
 def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: Path) -> Path:
-    """Without --dir, and where no authority was made here: that of the cluster which `fleet create` made."""
+    """Use the CA from `fleet create` if --dir is omitted and the default directory does not exist."""
     source = context.get_parameter_source("directory")
-    own = own_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
-    return own.certs if own else value
+    cluster = own_cluster() if source is not None and source.name == "DEFAULT" and not value.exists() else None
+    return cluster.certs if cluster else value
 
 
-_HELP = "Where the authority's files are. Keep ca.key secret: it can issue certificates."
+_HELP = "Directory of the CA files. Keep ca.key secret: it can issue certificates."
 NewDirectory = Annotated[Path, Option("--dir", help=_HELP)]
 Directory = Annotated[Path, Option("--dir", callback=_prefer_own_cluster, help=_HELP)]
-Days = Annotated[int, Option(help="How long it is good for.", min=1, max=36_500)]
+Days = Annotated[int, Option(help="Validity period in days.", min=1, max=36_500)]
 
 
 def _now() -> dt.datetime:
@@ -70,12 +70,15 @@ def read_pair(directory: Path, name: str) -> KeyPair:
     try:
         return KeyPair(cert.read_bytes(), key.read_bytes())
     except OSError as error:
-        trouble = trouble_with(cert, error)
-        raise fail(f"{trouble.path} cannot be read ({trouble}).", EXIT_USAGE) from error
+        problem = trouble_with(cert, error)
+        raise fail(f"{problem.path} cannot be read ({problem}).", EXIT_USAGE) from error
 
 
 def write_files(*files: tuple[Path, bytes, int]) -> None:
-    """Write files with their modes; all appear complete, or none does: half of a pair is of no use."""
+    """Write (path, contents, mode) entries, renaming them into place only after all have been written.
+
+    A key is useless without its certificate, so a failed write must not leave half of a pair.
+    """
     drafts = [path.with_name(f".{path.name}.{os.getpid()}") for path, _, _ in files]
     try:
         for draft, (path, data, mode) in zip(drafts, files, strict=True):
@@ -85,22 +88,22 @@ def write_files(*files: tuple[Path, bytes, int]) -> None:
         for draft, (path, _, _) in zip(drafts, files, strict=True):
             draft.rename(path)
     except OSError as error:
-        trouble = trouble_with(files[0][0], error)
-        raise fail(f"{trouble.path} cannot be written ({trouble}).", EXIT_USAGE) from error
+        problem = trouble_with(files[0][0], error)
+        raise fail(f"{problem.path} cannot be written ({problem}).", EXIT_USAGE) from error
     finally:
         for draft in drafts:
             with suppress(OSError):
                 draft.unlink()
 
 
-def _refuse_existing(directory: Path, name: str, instead: str) -> None:
+def _refuse_existing(directory: Path, name: str, advice: str) -> None:
     for path in files_of(directory, name):
         if path.exists():
-            raise fail(f"{path} exists; {instead}.", EXIT_USAGE)
+            raise fail(f"{path} already exists; {advice}.", EXIT_USAGE)
 
 
 class Shown(Struct, frozen=True):
-    """A certificate's file and what it says."""
+    """A certificate file and its parsed contents."""
 
     file: str
     facts: CertificateInfo
@@ -110,76 +113,76 @@ class Shown(Struct, frozen=True):
 @app.command("init")
 def init(
     directory: NewDirectory = Path("certs"),
-    name: Annotated[str, Option(help="What the authority is called.")] = "ringrift cluster authority",
+    name: Annotated[str, Option(help="Name of the CA.")] = "ringrift cluster authority",
     days: Days = 3650,
     as_json: Json = False,
 ) -> None:
-    """Create a certificate authority. Copy ca.crt to every node and client, and ca.key to none."""
+    """Create a certificate authority. Copy ca.crt to every node and client. Do not distribute ca.key."""
     emit([make_authority_files(directory, name, days)], as_json, _certificate_lines)
 
 
 def make_authority_files(directory: Path, name: str, days: int) -> Shown:
-    """Exits with a sentence when there is one already."""
+    """Create the CA's key and certificate. Exit with an error if they already exist."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     except OSError as error:
-        raise fail(f"{directory} cannot be made ({trouble_with(directory, error)}).", EXIT_USAGE) from error
-    _refuse_existing(directory, AUTHORITY, "an authority is made once; give another --dir for another cluster")
-    made = make_authority(name, _now(), days)
+        raise fail(f"{directory} cannot be created ({trouble_with(directory, error)}).", EXIT_USAGE) from error
+    _refuse_existing(directory, AUTHORITY, "to create a CA for another cluster, use a different --dir")
+    pair = make_authority(name, _now(), days)
     cert, key = files_of(directory, AUTHORITY)
-    write_files((key, made.key, 0o600), (cert, made.cert, 0o644))
-    return Shown(str(cert), read_certificate(made.cert, _now()))
+    write_files((key, pair.key, 0o600), (cert, pair.cert, 0o644))
+    return Shown(str(cert), read_certificate(pair.cert, _now()))
 
 
 @app.command("issue")
 def issue_one(
-    node_id: Annotated[str, Argument(help="The node's id.")],
+    node_id: Annotated[str, Argument(help="The node ID.")],
     host: Annotated[
-        list[str] | None, Option("--host", help="A host name or address under which others reach it; several times.")
+        list[str] | None, Option("--host", help="Host name or address at which the node is reached. May be repeated.")
     ] = None,
-    voter: Annotated[bool, Option("--voter", help="It votes: the other voters take it for one.")] = False,
+    voter: Annotated[bool, Option("--voter", help="Issue a certificate that identifies the node as a voter.")] = False,
     directory: Directory = Path("certs"),
     days: Days = 365,
     as_json: Json = False,
 ) -> None:
-    """Give a node a key and a certificate: ID.key and ID.crt."""
+    """Issue a key and certificate for a node. The files are named ID.key and ID.crt."""
     if node_id == AUTHORITY:
-        raise fail(f"{AUTHORITY} is the authority itself; give the node another id.", EXIT_USAGE)
+        raise fail(f"the name {AUTHORITY} is reserved for the CA; choose another node ID.", EXIT_USAGE)
     _refuse_existing(directory, node_id, f"renew it with: certs renew {node_id}")
     emit([issue_files(directory, node_id, voter, tuple(host or ()), days)], as_json, _certificate_lines)
     _warn_if_browsers_refuse(directory, host or [])
 
 
 def issue_files(directory: Path, node_id: str, voter: bool, hosts: tuple[str, ...], days: int) -> Shown:
-    """Write a node's key and certificate, in place of those that it has."""
+    """Write a node's key and certificate, replacing any existing ones."""
     try:
-        made = issue(read_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
+        pair = issue(read_pair(directory, AUTHORITY), node_id, voter, hosts, _now(), days)
     except CertificateError as error:
         raise fail(f"{node_id}: {error}.", EXIT_USAGE) from error
     cert, key = files_of(directory, node_id)
-    said = read_certificate(made.cert, _now())
+    info = read_certificate(pair.cert, _now())
     write_files(
-        (directory / ISSUED / f"{said.serial}.crt", made.cert, 0o644), (key, made.key, 0o600), (cert, made.cert, 0o644)
+        (directory / ISSUED / f"{info.serial}.crt", pair.cert, 0o644), (key, pair.key, 0o600), (cert, pair.cert, 0o644)
     )
-    return Shown(str(cert), said)
+    return Shown(str(cert), info)
 
 
 @app.command("renew")
 def renew(
-    node_id: Annotated[str, Argument(help="The node's id.")],
+    node_id: Annotated[str, Argument(help="The node ID.")],
     directory: Directory = Path("certs"),
     host: Annotated[list[str] | None, Option("--host", help="A host name or address to add; may be repeated.")] = None,
     days: Days = 365,
     as_json: Json = False,
 ) -> None:
-    """A new key and certificate with the names of the old one. Copy both to the node; it need not be restarted."""
+    """Renew a node's key and certificate. Host names are kept. Copy both files to the node; no restart is needed."""
     try:
         old = read_certificate(read_pair(directory, node_id).cert, _now())
     except CertificateError as error:
         raise fail(f"{files_of(directory, node_id)[0]}: {error}.", EXIT_USAGE) from error
     if old.authority or not old.node_id:
         raise fail(
-            f"{files_of(directory, node_id)[0]} is no node's certificate; an authority is replaced by a new one in"
+            f"{files_of(directory, node_id)[0]} is not a node certificate; to replace a CA, create a new one in"
             " another --dir.",
             EXIT_USAGE,
         )
@@ -197,9 +200,10 @@ class BrowserAuthority(Struct, frozen=True):
 
 @app.command("browser")
 def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None:
-    """Renew the authority certificate for browsers. The new one covers the hosts of all nodes.
+    """Renew the CA certificate for browsers. The new certificate covers the hosts of all nodes.
 
-    It is valid only for the hosts in certificates that are neither expired nor revoked. Import it again afterwards.
+    It is valid only for the hosts in certificates that are neither expired nor revoked. Import it into your browser
+    again afterwards.
     """
     authority, revoked = read_pair(directory, AUTHORITY), _revoked_serials(directory)
     # A node may still present a certificate that was replaced here.
@@ -213,15 +217,17 @@ def browser(directory: Directory = Path("certs"), as_json: Json = False) -> None
         raise fail(f"{directory}: {error}.", EXIT_USAGE) from error
     lines = [
         f"{path} is valid for {' '.join(hosts)}",
-        "import it into the browser as an authority, in place of the old",
+        "import it into your browser as a certificate authority, replacing the old one",
     ]
     emit(BrowserAuthority(str(path), hosts), as_json, lambda _: lines)
 
 
 def _browser_file(directory: Path) -> Path:
     """Return the path of the certificate for browsers. Inside `directory`, browser.crt could belong to a node."""
-    own = own_cluster()
-    return own.browser_ca if own and own.certs.resolve() == directory.resolve() else directory / "browser.pem"
+    cluster = own_cluster()
+    return (
+        cluster.browser_ca if cluster and cluster.certs.resolve() == directory.resolve() else directory / "browser.pem"
+    )
 
 
 def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
@@ -236,10 +242,10 @@ def _warn_if_browsers_refuse(directory: Path, hosts: Sequence[str]) -> None:
 
 
 class WrittenList(Struct, frozen=True):
-    """The list that was written, and what is on it."""
+    """The certificate revocation list that was written."""
 
     file: str
-    #: those that this call has added, in hex
+    #: Hexadecimal serial numbers that this command added.
     added: list[str]
     total: int
 
@@ -247,38 +253,39 @@ class WrittenList(Struct, frozen=True):
 @app.command("revoke")
 def revoke_one(
     which: Annotated[
-        str, Argument(metavar="NODE|SERIAL", help="A node's id: all it was given so far. Or one serial number, in hex.")
+        str,
+        Argument(metavar="NODE|SERIAL", help="A node ID, to revoke all its certificates, or a serial number in hex."),
     ],
-    reason: Annotated[RevocationReason, Option(help="Why, in the words of X.509.")] = RevocationReason.UNSPECIFIED,
+    reason: Annotated[RevocationReason, Option(help="X.509 revocation reason.")] = RevocationReason.UNSPECIFIED,
     directory: Directory = Path("certs"),
     as_json: Json = False,
 ) -> None:
-    """Revoke certificates for good. Copy the list, ca.crl, beside every ca.crt."""
+    """Permanently revoke certificates. Afterwards, copy the revocation list, ca.crl, next to every ca.crt."""
     authority = read_pair(directory, AUTHORITY)
-    # What was given out: the latest of each name, and those before it.
-    given_out = _read_all([*sorted(directory.glob("*.crt")), *sorted(directory.glob(f"{ISSUED}/*.crt"))], frozenset())
-    found = {one.facts.serial: one.facts for one in given_out if not one.facts.authority}
-    chosen = [serial for serial, said in found.items() if which in (said.node_id, serial)]
-    if not chosen and (serial := _serial(which)):
-        # One that was made elsewhere, or whose copy is lost.
-        chosen = [serial]
-    if not chosen:
-        raise fail(f"{directory} knows no certificate of {which}, and it is no serial number either.", EXIT_USAGE)
+    # Include both the current certificates and those that were replaced.
+    issued = _read_all([*sorted(directory.glob("*.crt")), *sorted(directory.glob(f"{ISSUED}/*.crt"))], frozenset())
+    by_serial = {cert.facts.serial: cert.facts for cert in issued if not cert.facts.authority}
+    selected = [serial for serial, info in by_serial.items() if which in (info.node_id, serial)]
+    if not selected and (serial := _serial(which)):
+        # The certificate was issued elsewhere, or its local copy was lost.
+        selected = [serial]
+    if not selected:
+        raise fail(f"{which} is neither a node with a certificate in {directory} nor a serial number.", EXIT_USAGE)
     path = directory / f"{AUTHORITY}.crl"
-    before = _list_of(path)
+    old_crl = _list_of(path)
     try:
-        made = revoke(authority, before, [int(serial, 16) for serial in chosen], reason, _now())
-        on_it = serials(made)
-        added = [s for s in chosen if before is None or int(s, 16) not in serials(before)]
+        new_crl = revoke(authority, old_crl, [int(serial, 16) for serial in selected], reason, _now())
+        revoked_serials = serials(new_crl)
+        added = [s for s in selected if old_crl is None or int(s, 16) not in serials(old_crl)]
     except CertificateError as error:
         raise fail(f"{path}: {error}.", EXIT_USAGE) from error
     if added:
-        write_files((path, made, 0o644))
-    emit(WrittenList(str(path), sorted(added), len(on_it)), as_json, _revocation_lines)
+        write_files((path, new_crl, 0o644))
+    emit(WrittenList(str(path), sorted(added), len(revoked_serials)), as_json, _revocation_lines)
 
 
 def _serial(text: str) -> str:
-    """A serial number as it is written here; empty when it is none."""
+    """Normalize a serial number to lower-case hex. Return an empty string if the text is not a serial number."""
     try:
         number = int(text.replace(":", ""), 16)
     except ValueError:
@@ -298,61 +305,63 @@ def _list_of(path: Path) -> bytes | None:
 def _revocation_lines(value: WrittenList) -> Iterable[Printable]:
     if value.added:
         yield f"revoked {', '.join(value.added)}"
-        yield f"copy {value.file} beside ca.crt on every node; it counts within two seconds, without a restart"
+        yield f"copy {value.file} next to ca.crt on every node; it takes effect within 2 seconds, without a restart"
     else:
-        yield f"nothing new: {value.file} says so already ({value.total} on it)"
+        yield f"already revoked: {value.file} is unchanged (revoked certificates: {value.total})"
 
 
 @app.command("show")
 def show(
-    files: Annotated[list[Path] | None, Argument(help="Certificates; all of --dir when left out.")] = None,
+    files: Annotated[list[Path] | None, Argument(help="Certificate files. Default: all in --dir.")] = None,
     directory: Directory = Path("certs"),
     as_json: Json = False,
 ) -> None:
     """Show certificates and their validity.
 
-    Without files: all of --dir, and replaced ones that are revoked.
+    By default, shows all certificates in --dir, and any replaced certificates that have been revoked.
     """
-    over = _revoked_serials(directory)
-    shown = _read_all(files or sorted(directory.glob("*.crt")), over)
+    revoked_serials = _revoked_serials(directory)
+    certificates = _read_all(files or sorted(directory.glob("*.crt")), revoked_serials)
     if not files:
-        present = {one.facts.serial for one in shown}
-        given_out = _read_all(sorted(directory.glob(f"{ISSUED}/*.crt")), over)
-        shown += [one for one in given_out if one.revoked and one.facts.serial not in present]
-        if not shown:
-            raise fail(f"{directory} holds no certificates; `ringrift-node certs init` makes an authority.", EXIT_USAGE)
-    emit(shown, as_json, _certificate_lines)
+        present = {cert.facts.serial for cert in certificates}
+        issued = _read_all(sorted(directory.glob(f"{ISSUED}/*.crt")), revoked_serials)
+        certificates += [cert for cert in issued if cert.revoked and cert.facts.serial not in present]
+        if not certificates:
+            raise fail(
+                f"{directory} contains no certificates; create a CA with `ringrift-node certs init`.", EXIT_USAGE
+            )
+    emit(certificates, as_json, _certificate_lines)
 
 
 def _revoked_serials(directory: Path) -> frozenset[int]:
-    listed = _list_of(directory / f"{AUTHORITY}.crl")
+    crl = _list_of(directory / f"{AUTHORITY}.crl")
     try:
-        return serials(listed) if listed is not None else frozenset()
+        return serials(crl) if crl is not None else frozenset()
     except CertificateError as error:
         raise fail(f"{directory / AUTHORITY}.crl: {error}.", EXIT_USAGE) from error
 
 
-def _read_all(files: Iterable[Path], over: frozenset[int]) -> list[Shown]:
-    found = []
+def _read_all(files: Iterable[Path], revoked_serials: frozenset[int]) -> list[Shown]:
+    certificates = []
     for path in files:
         try:
-            said = read_certificate(path.read_bytes(), _now())
+            info = read_certificate(path.read_bytes(), _now())
         except OSError as error:
             raise fail(f"{path} cannot be read ({trouble_with(path, error)}).", EXIT_USAGE) from error
         except CertificateError as error:
             raise fail(f"{path}: {error}.", EXIT_USAGE) from error
-        found.append(Shown(str(path), said, int(said.serial, 16) in over))
-    return found
+        certificates.append(Shown(str(path), info, int(info.serial, 16) in revoked_serials))
+    return certificates
 
 
 def _certificate_lines(value: list[Shown]) -> Iterable[Printable]:
     yield Table.of(
         value,
-        "file node role good_for hosts serial=facts.serial",
+        "file node role valid_for hosts serial=facts.serial",
         {
-            "node": lambda one: one.facts.node_id or "-",
-            "role": lambda one: "authority" if one.facts.authority else "voter" if one.facts.voter else "node",
-            "hosts": lambda one: " ".join(one.facts.hosts),
-            "good_for": lambda one: "revoked" if one.revoked else f"{one.facts.days_left} d",
+            "node": lambda cert: cert.facts.node_id or "-",
+            "role": lambda cert: "authority" if cert.facts.authority else "voter" if cert.facts.voter else "node",
+            "hosts": lambda cert: " ".join(cert.facts.hosts),
+            "valid_for": lambda cert: "revoked" if cert.revoked else f"{cert.facts.days_left} d",
         },
     )

@@ -1,4 +1,4 @@
-"""Commands about the whole cluster: leader, pause, restart, feature level."""
+"""Cluster-wide commands: leadership, pausing, node restarts and the feature level."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from ringrift_cluster.protocol.voters import FeatureLevel, Leader, Transferred
 
 def leader(
     call: CliCall,
-    transfer: Annotated[bool, Option("--transfer", help="Hand leadership over.")] = False,
-    to: Annotated[str | None, Option("--to", help="The voter that should lead; with --transfer.")] = None,
+    transfer: Annotated[bool, Option("--transfer", help="Transfer leadership to another voter.")] = False,
+    to: Annotated[str | None, Option("--to", help="The voter to transfer leadership to.")] = None,
 ) -> None:
-    """Show the leader, or change it with --transfer.
+    """Show the Raft leader, or transfer leadership.
 
-    Leadership goes to the most up-to-date voter unless --to names one.
+    With --transfer, the most up-to-date voter becomes the leader, unless --to specifies a voter.
     """
     if transfer or to:
         call.emit(call.client.transfer_leadership(to), _transfer_lines)
@@ -36,36 +36,37 @@ def leader(
 
 
 def _transfer_lines(value: Transferred) -> Iterable[Printable]:
-    yield f"{value.leader_id} leads now"
+    yield f"{value.leader_id} is now the leader"
 
 
 def _leader_lines(value: Leader) -> Iterable[Printable]:
-    yield f"{value.leader_id or 'nobody'} leads in term {value.term}, at {value.address or '?'}"
+    yield f"{value.leader_id or 'no node'} is the leader in term {value.term}, at {value.address or '?'}"
 
 
 def pause(call: CliCall, reason: Reason = "") -> None:
-    """Stop placement, claims and policies. Running jobs continue."""
+    """Pause scheduling, work claims and controllers. Running jobs continue."""
     call.emit(call.client.pause(True, reason), outcome_line("the cluster is paused"))
 
 
 def resume(call: CliCall) -> None:
-    """End a pause."""
-    call.emit(call.client.pause(False), outcome_line("the cluster goes on"))
+    """Resume a paused cluster."""
+    call.emit(call.client.pause(False), outcome_line("the cluster has resumed"))
 
 
 NodeId = Annotated[
-    str | None, Argument(help="The node; without it the one at --api, after a question in a terminal.", names="node")
+    str | None,
+    Argument(help="The node ID. Default: the node at --api, after confirmation in a terminal.", names="node"),
 ]
-LogReason = Annotated[str, Option(help="The reason, for the log of the node.")]
+LogReason = Annotated[str, Option(help="Reason to record in the node log.")]
 
 
 def shutdown(
     call: CliCall,
     node_id: NodeId = None,
     reason: LogReason = "",
-    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Stop its jobs instead of leaving them.")] = False,
+    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Also stop the node's jobs.")] = False,
 ) -> None:
-    """Stop a node, also one behind NAT. Its jobs continue until it is started again, unless --stop-jobs is given."""
+    """Stop a node, even if it is behind NAT. Its jobs keep running while it is down, unless --stop-jobs is given."""
     with _first_address_only(call, node_id).connect() as client:
         node_id = node_id or _agreed(call, client, "stop")
         stopping = client.shutdown(reason=reason, stop_jobs=stop_jobs, node_id=node_id)
@@ -73,24 +74,26 @@ def shutdown(
 
 
 def restart(call: CliCall, node_id: NodeId = None, reason: LogReason = "") -> None:
-    """Restart the process of a node. Its jobs continue. It runs the release that is installed there."""
+    """Restart a node process without stopping its jobs. The node starts the release installed on its machine."""
     with _first_address_only(call, node_id).connect() as client:
         node_id = node_id or _agreed(call, client, "restart")
         call.emit(client.restart(reason=reason, node_id=node_id), _shutdown_lines)
 
 
 def _first_address_only(call: CliCall, node_id: str | None) -> CliCall:
-    """Without a node id the request is for the node at the first address, and must not go to another one."""
+    """Disable failover if no node ID is given, because the request then targets the node at the first address."""
     return call if node_id else replace(call, api=call.api.split(",")[0])
 
 
-def _agreed(call: CliCall, client: Client, act: str) -> str | None:
-    """The node at --api, once a person in a terminal agrees that it is meant. Scripts are not asked."""
+def _agreed(call: CliCall, client: Client, action: str) -> str | None:
+    """Ask the user to confirm the node at --api, and return its ID. Return None without prompting in scripts."""
     if call.as_json or not sys.stdin.isatty():
         return None
-    asked = client.raft_state()
-    click.confirm(f"No node is named. {act.capitalize()} {asked.node_id} ({asked.role})?", abort=True, err=True)
-    return asked.node_id
+    target = client.raft_state()
+    click.confirm(
+        f"No node was specified. {action.capitalize()} {target.node_id} ({target.role})?", abort=True, err=True
+    )
+    return target.node_id
 
 
 def _shutdown_lines(value: ShuttingDown) -> Iterable[Printable]:
@@ -98,7 +101,7 @@ def _shutdown_lines(value: ShuttingDown) -> Iterable[Printable]:
 
 
 def channels(call: CliCall) -> None:
-    """List the channels of followers to voters."""
+    """List the reverse tunnels from followers to voters."""
     call.emit(call.client.channels(), _channel_lines)
 
 
@@ -109,19 +112,19 @@ def _channel_lines(value: RelayStatus) -> Iterable[Printable]:
         {"open_for": lambda row: span(row.open_for_s * 1000)},
     )
     if value.not_asked:
-        yield f"! not asked, since they do not answer: {', '.join(value.not_asked)}"
+        yield f"! unreachable voters were not queried: {', '.join(value.not_asked)}"
 
 
 def feature_level(
     call: CliCall,
     level: Annotated[
-        int | None, Argument(help="The new level; without it the present one is shown.", min=1, max=1000)
+        int | None, Argument(help="The new level. Omit it to show the current level.", min=1, max=1000)
     ] = None,
 ) -> None:
-    """Show the feature level, or raise it.
+    """Show or raise the feature level.
 
-    A new level lets the cluster use features of a new release, once every node has that release. It is raised by one at
-    a time and never lowered.
+    Raising the level enables the features of a new release, and requires that every node runs that release. The level
+    is raised one step at a time and cannot be lowered.
     """
     if level is None:
         call.emit(call.client.feature_level(), feature_level_lines)
@@ -130,15 +133,15 @@ def feature_level(
 
 
 def feature_level_lines(value: FeatureLevel) -> Iterable[Printable]:
-    """The present level, and the nodes that are not ready for the next one."""
+    """Describe the current feature level and the nodes that are not ready for the next level."""
     yield f"the cluster is at feature level {value.level}"
-    following = value.level + 1
-    if value.supported < following:
-        yield f"the release of the asked node supports no later one than {value.supported}"
+    next_level = value.level + 1
+    if value.supported < next_level:
+        yield f"the queried node's release supports feature levels up to {value.supported}"
     elif not value.not_ready:
-        yield f"every node is ready for level {following}: ringrift-node feature-level {following}"
+        yield f"every node is ready for level {next_level}: ringrift-node feature-level {next_level}"
     else:
-        yield f"level {following} waits for these nodes; upgrade or retire them first:"
+        yield f"these nodes do not support level {next_level}; upgrade or retire them first:"
         yield Table.of(
             value.not_ready, "node=node_id status release supports", {"release": lambda row: row.release or "unknown"}
         )

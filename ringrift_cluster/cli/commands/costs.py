@@ -1,4 +1,4 @@
-"""The command `cost`: what the machine time of the fleet cost, and what it brought."""
+"""The `cost` command: the cost of the fleet's machine time and the Elo gained from it."""
 
 from __future__ import annotations
 
@@ -15,8 +15,10 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.costs import CostQuery, CostTable
 
 
-def cost(call: CliCall, hours: Annotated[float, Option(help="How far back.", min=0.1, max=168)] = 24) -> None:
-    """Show what the jobs of the last hours cost, by config and machine, and what a point of Elo did."""
+def cost(
+    call: CliCall, hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24
+) -> None:
+    """Show recent job costs by game config and machine. Also shows the cost per Elo point."""
     call.emit(call.client.costs(CostQuery(hours=hours)), lambda value: _lines(value, call.client.status().branches))
 
 
@@ -39,5 +41,5 @@ def _lines(value: CostTable, branches: Branches) -> Iterable[Printable]:
     for row in value.rows:
         spent[row.config] += row.cost.cent_ms
     for config, elo in beside_parents(value.elo.items(), lambda row: row[0], branches):
-        each = f", {spent[config] / 3_600_000 / elo:.2g} cents a point" if elo > 0 and spent[config] else ""
-        yield f"{called(config, branches)}: its champion has become {elo:+.0f} Elo stronger{each}"
+        unit_cost = f", {spent[config] / 3_600_000 / elo:.2g} cents per point" if elo > 0 and spent[config] else ""
+        yield f"{called(config, branches)}: the champion's rating changed by {elo:+.0f} Elo{unit_cost}"

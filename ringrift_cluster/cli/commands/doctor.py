@@ -20,18 +20,20 @@ EXIT_CHECK_FAILED = 6
 
 def doctor(
     call: CliCall,
-    node: Annotated[str | None, Argument(help="A node or SSH host; without it, this machine.", names="node")] = None,
+    node: Annotated[str | None, Argument(help="A node or SSH host. Default: this machine.", names="node")] = None,
     config: Annotated[
-        Path | None, Option("--config-file", help="This machine: the settings file, as for `serve`.")
+        Path | None, Option("--config-file", help="Node configuration file, as for `serve` (local check only).")
     ] = None,
-    data_dir: Annotated[Path | None, Option(help="This machine: the data directory, as for `serve`.")] = None,
-    cluster: Annotated[str | None, Option(help="This machine: the voters, as for `serve`.")] = None,
-    python: Annotated[str | None, Option(help="This machine: test this interpreter and its torch.")] = None,
+    data_dir: Annotated[Path | None, Option(help="Data directory, as for `serve` (local check only).")] = None,
+    cluster: Annotated[str | None, Option(help="Voter addresses, as for `serve` (local check only).")] = None,
+    python: Annotated[str | None, Option(help="Python interpreter to test, with its torch (local check only).")] = None,
 ) -> None:
-    """Check the interpreter, job start, GPUs, disk, clock and connections to the voters, and show how to fix failures.
+    """Diagnose this machine or a node, and suggest fixes.
 
-    Without NODE the checks run in this process, and no node needs to be running.
-    Exit code 0: no check failed (there may be warnings). 6: a check failed.
+    Checks the interpreter, job startup, GPUs, disk, clock and connections to the voters. Without NODE, the checks run
+    in this process, and no node needs to be running.
+
+    The exit code is 0 if no check failed (there may be warnings), and 6 otherwise.
     """
     if node is None:
         report = _examine_machine(config, {"data_dir": data_dir, "cluster": cluster}, python)
@@ -55,7 +57,7 @@ def _examine_machine(file: Path | None, flags: dict[str, object], python: str | 
 
     interpreter = "" if python is None else shutil.which(os.path.expanduser(python))  # noqa: PTH111
     if interpreter is None:
-        raise fail(f"--python {python!r} is not an executable file; name one such as .venv/bin/python.", EXIT_USAGE)
+        raise fail(f"--python {python!r} is not an executable file; use a path such as .venv/bin/python.", EXIT_USAGE)
     try:
         return asyncio.run(examine_machine(flags, file, interpreter and str(Path(interpreter).absolute())))
     except (SettingsError, TlsError) as error:

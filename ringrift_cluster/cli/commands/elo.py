@@ -1,4 +1,4 @@
-"""The command `elo`: ratings."""
+"""The `elo` command, which lists ratings."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from ringrift_cluster.protocol.elo import EloHistory, RankingQuery, RankingTable
 
 def elo(
     call: CliCall,
-    config: Annotated[str, Argument(help="A game config; all of them when left out.", names="config")] = "",
-    history: Annotated[bool, Option("--history", help="Models alone, by generation.")] = False,
+    config: Annotated[str, Argument(help="The game config. Default: all configs.", names="config")] = "",
+    history: Annotated[bool, Option("--history", help="List only models, ordered by generation.")] = False,
 ) -> None:
-    """List ratings, best first."""
+    """List Elo ratings, best first."""
     query = RankingQuery(config=config)
     if history:
         call.emit(call.client.elo_history(query), lambda value: _history_lines(value, call.client.status().branches))
@@ -33,7 +33,7 @@ def _history_lines(value: EloHistory, branches: Branches) -> Iterable[Printable]
 
 def _rating_lines(value: RankingTable, branches: Branches) -> Iterable[Printable]:
     if not value.configs:
-        yield "no game config is known yet"
+        yield "no game configs exist yet"
     for config, rows in beside_parents(sorted(value.configs.items()), lambda row: row[0], branches):
         yield called(config, branches)
         yield Table.of(

@@ -1,4 +1,4 @@
-"""The command `events`: what happened."""
+"""The `events` command, which lists cluster events."""
 
 from __future__ import annotations
 
@@ -17,28 +17,33 @@ from ringrift_cluster.cli.render.output import emit_json, print_text
 from statemachine.schema.cluster import Event
 
 DIGEST = re.compile(r"\b[0-9a-f]{64}\b")
-#: kinds of events that tell of more than one item, or of one that failed for good
+#: Event kinds for --important: those that affect more than one work item, and permanent work item failures.
 IMPORTANT = "ModelPromoted,RolledBack,WorkFailed,Peer,Gpu,Leader,Voter,Cluster,FeatureLevel,Setting,Token,Operator"
 
 
 def events(
     call: CliCall,
-    follow: Annotated[bool, Option("--follow", "-f", help="Continue with new events.")] = False,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new events as they occur.")] = False,
     since: Annotated[
-        str, Option(help="Only events of the last 90s, 30m, 12h or 7d, or after this number; -1: only new ones.")
+        str,
+        Option(
+            help="A maximum age (90s, 30m, 12h, 7d), or an event number to start after. Use -1 for new events only."
+        ),
     ] = "",
     last: Annotated[
-        int | None, Option(min=0, help="Begin with the last so many; 0: all. On a terminal one page, else all.")
+        int | None,
+        Option(min=0, help="Show the last N events, or all if 0. Default: one screen on a terminal, otherwise all."),
     ] = None,
     important: Annotated[
-        bool, Option("--important", "-i", help="Promotions, failures for good, nodes, settings; not each item and job.")
+        bool,
+        Option("--important", "-i", help="Show only promotions, permanent failures, and node and cluster changes."),
     ] = False,
     kinds: Annotated[
-        str, Option("--kinds", "--kind", help="Only these kinds, separated by commas; `promoted` finds ModelPromoted.")
+        str, Option("--kinds", "--kind", help="Comma-separated event kinds to show; `promoted` matches ModelPromoted.")
     ] = "",
-    work_type: Annotated[str, Option("--type", help="Only events of work of this type.")] = "",
+    work_type: Annotated[str, Option("--type", help="Show only events for this work type.")] = "",
     config: OfConfig = "",
-    key: Annotated[str, Option(help="Only events of this item, job, node or setting.")] = "",
+    key: Annotated[str, Option(help="Show only events for this work item, job, node or setting.")] = "",
 ) -> None:
     """List events, newest last."""
     after, max_age_s = _begin_of(since)
@@ -61,19 +66,19 @@ def events(
             emit_json(event)
         else:
             line = event_line(event, clock_ms)
-            print_text(re.sub(DIGEST, lambda found: short(found[0]), line) if sys.stdout.isatty() else line)
+            print_text(re.sub(DIGEST, lambda match: short(match[0]), line) if sys.stdout.isatty() else line)
     if not found:
-        click.echo("ringrift-node: no event matches", err=True)
+        click.echo("ringrift-node: no matching events", err=True)
 
 
 def _begin_of(since: str) -> tuple[int, float]:
-    """The number after which events are wanted, or how old they may be in seconds. Exits when it is neither."""
+    """Parse --since into (event number, maximum age in seconds). Exit with an error if the value is invalid."""
     if re.fullmatch("-?[0-9]+", since):
         return int(since), 0
     return 0, seconds(since, "--since") if since else 0
 
 
 def event_line(event: Event, clock_ms: int) -> str:
-    """One line for an event, with its age at the cluster time `clock_ms`."""
+    """Format an event as one line, with its age at cluster time `clock_ms`."""
     ago = f"{span(clock_ms - event.at_ms)} ago" if event.at_ms < clock_ms else "now"
     return one_line(f"{event.seq:>8} {ago:>11} {event.kind} {event.key} {pairs(event.detail)}".rstrip())

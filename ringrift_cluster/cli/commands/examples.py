@@ -1,4 +1,4 @@
-"""The command `examples`: files to copy that the package brings, for machines and what watches them."""
+"""The `examples` command, which prints the bundled deployment and monitoring files."""
 
 from __future__ import annotations
 
@@ -12,33 +12,34 @@ from ringrift_cluster.cli.render.output import emit, emit_bytes
 from ringrift_cluster.cli.render.table import Table
 
 FOLDER = Path(__file__).parents[2] / "deploy"
-#: what each file is for, or each one of a folder
+#: Description of each example file. A directory's description applies to all files in it.
 PURPOSES = {
-    "node.example.toml": "every setting of a node",
-    "ringrift-node.service": "a node under systemd",
-    "grafana": "board for Grafana",
-    "prometheus": "alerts for Prometheus, and their tests",
-    "providers": "rents machines, for autoscaling",
-    "templates": "starts a program of a RingRift checkout",
+    "node.example.toml": "node configuration file with every setting",
+    "ringrift-node.service": "systemd unit for a node",
+    "grafana": "Grafana dashboard",
+    "prometheus": "Prometheus alert rules, or their tests",
+    "providers": "autoscaling provider that launches machines",
+    "templates": "job template for a program in a RingRift checkout",
 }
 
 
 def examples(
-    name: Annotated[str, Argument(help="The file to print; else all are listed.")] = "", as_json: Json = False
+    name: Annotated[str, Argument(help="The file to print. Omit it to list all files.")] = "", as_json: Json = False
 ) -> None:
-    """Files to copy and change: settings of a node, systemd unit, alerts, boards, templates.
+    """Print example configuration and monitoring files.
 
-    `ringrift-node examples node.example.toml > node.toml` writes one.
+    The examples include a node configuration file, a systemd unit, alert rules, Grafana dashboards and job templates.
+    To save one, run `ringrift-node examples node.example.toml > node.toml`.
     """
     paths = {path.relative_to(FOLDER).as_posix(): path for top in PURPOSES for path in _files(FOLDER / top)}
     if not name:
         purposes = {file: PURPOSES[file.partition("/")[0]] for file in paths}
-        emit(purposes, as_json, lambda found: [Table(["file", "what it is"], found.items())])
+        emit(purposes, as_json, lambda descriptions: [Table(["file", "description"], descriptions.items())])
         return
-    meant = [path for file, path in paths.items() if name in (file, path.name)]
-    if not meant:
-        raise fail(f"there is no example {name!r}{nearest(name, paths)}.", EXIT_NOT_FOUND)
-    emit_bytes(meant[0].read_bytes())
+    matches = [path for file, path in paths.items() if name in (file, path.name)]
+    if not matches:
+        raise fail(f"unknown example {name!r}{nearest(name, paths)}.", EXIT_NOT_FOUND)
+    emit_bytes(matches[0].read_bytes())
 
 
 def _files(top: Path) -> list[Path]:

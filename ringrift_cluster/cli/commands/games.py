@@ -1,4 +1,4 @@
-"""Commands for games."""
+"""Commands to list, replay, import and remove games."""
 
 from __future__ import annotations
 
@@ -34,13 +34,13 @@ from ringrift_cluster.protocol.games import GamesFile, ShownGame
 from statemachine.settings.game_configs import GameConfig
 from statemachine.settings.templates import OutputRule, Template
 
-app = Group(help="Look at games, add or remove files of games, or play against a model.")
+app = Group(help="View, import or remove games, or play against a model.")
 app.command("play")(play)
 app.command("remove")(remove_games)
 
 
 class AddedFile(msgspec.Struct, frozen=True):
-    """What became of a file: how many of its games count now, how many do not and why, and why none can."""
+    """The result of importing one file. `left_out` counts skipped games; `reason` explains a rejected file."""
 
     file: str
     games: int
@@ -59,16 +59,16 @@ def add(
     call: CliCall,
     config: Config,
     files: Annotated[
-        list[Path], Argument(help="SQLite databases, JSON lines, or what the config's selfplay program writes.")
+        list[Path], Argument(help="SQLite databases, JSON Lines files, or output of the config's self-play program.")
     ],
-    games: Annotated[int, Option(help="How many games a file has where that cannot be found out.", min=0)] = 0,
+    games: Annotated[int, Option(help="Number of games per file, if they cannot be counted automatically.", min=0)] = 0,
     force: ForceConfig = False,
 ) -> None:
-    """Bring games that you have into the training of a config. They count as if they had been played now."""
+    """Import existing games as training data for a config. They are treated as newly played games."""
     refuse_mistyped_configs(call.client, [config], force=force)
     rules, seen = _rules(call.client, config), set[bytes]()
     added = [_add(call.client, config, file.expanduser(), rules, seen, games) for file in files]
-    total = sum(one.games for one in added)
+    total = sum(result.games for result in added)
     call.emit(AddedFiles(added, config, total), _lines)
     if not total:
         raise Exit(EXIT_REFUSED)
@@ -81,10 +81,10 @@ def list_(
     limit: Limit = 100,
     after: Annotated[str, Option(help="Continue after the file with this digest.")] = "",
 ) -> None:
-    """List the games files of a config, newest first."""
+    """List the game files of a config, newest first."""
     page = call.client.games(config, limit=limit, after=after)
     cells: Cells = {"digest": lambda row: row.file[:12]}
-    note = f"there are more: continue with --after {page.next}" if page.next else ""
+    note = f"more files are available; continue with --after {page.next}" if page.next else ""
     call.emit_list(page, "digest games model name created=created_at_ms:ago", cells, note=note, config=config)
 
 
@@ -92,98 +92,98 @@ def list_(
 def show(
     call: CliCall,
     config: Config,
-    game: Annotated[int, Argument(help="Which one: 1 is the newest, 2 the one before it.")] = 1,
-    move: Annotated[int, Option(help="Show the position before this move; else the end of the game.", min=0)] = 0,
+    game: Annotated[int, Argument(help="Game number, counting back from the newest game, which is 1.")] = 1,
+    move: Annotated[int, Option(help="Show the position before this move. Default: the final position.", min=0)] = 0,
 ) -> None:
-    """Show a game that was played. With --json it is all of its positions."""
+    """Show a recorded game. With --json, the output contains all of its positions."""
     if game < 1:
-        raise fail("Games are counted from 1, the newest.", EXIT_USAGE)
+        raise fail("The game number must be at least 1 (the newest game).", EXIT_USAGE)
     file, number = _find(call.client, config, game)
-    found = call.client.game(file.file, number)
-    if move > len(found.positions):
-        raise fail(f"The game has {many(len(found.positions) - 1, 'move')}.", EXIT_USAGE)
-    call.emit(found, lambda value: _position(value, file, move or len(value.positions)))
+    record = call.client.game(file.file, number)
+    if move > len(record.positions):
+        raise fail(f"--move is out of range: the game has {many(len(record.positions) - 1, 'move')}.", EXIT_USAGE)
+    call.emit(record, lambda value: _position(value, file, move or len(value.positions)))
 
 
 def _find(client: Client, config: str, game: int) -> tuple[GamesFile, int]:
-    """The file with a game, 1 being the newest, and its number there."""
-    left, after = game, ""
+    """Return the file that contains a game (1 is the newest game), and the game's number within that file."""
+    remaining, after = game, ""
     while True:
         page = client.games(config, after=after)
         for file in page.files:
             games = max(file.games, 1)
-            if left <= games:
-                return file, games - left + 1
-            left -= games
+            if remaining <= games:
+                return file, games - remaining + 1
+            remaining -= games
         after = page.next
         if not after:
             break
-    if game == left:
+    if game == remaining:
         note_unknown(client, config)
-    kept = many(game - left, "game") if left < game else "no game"
-    raise fail(f"{config} has {kept} in kept files.", EXIT_NOT_FOUND)
+    available = many(game - remaining, "game") if remaining < game else "no games"
+    raise fail(f"{config} has {available} in its stored files.", EXIT_NOT_FOUND)
 
 
 def _position(value: ShownGame, file: GamesFile, number: int) -> Iterable[str]:
     position, moves = value.positions[number - 1], len(value.positions) - 1
     by = f" by {file.model}" if file.model else ""
-    yield f"{file.config}, {many(moves, 'move')}{by}: {value.result or 'nobody says who won'}"
+    yield f"{file.config}, {many(moves, 'move')}{by}: {value.result or 'result not recorded'}"
     yield f"game {value.number} of file {value.file}"
     yield ""
     yield from positions.as_text(position)
     yield ""
     if number > moves:
-        yield "the end; --move N shows the position before move N"
+        yield "final position; use --move N to show the position before move N"
         return
-    who = f"player {position.player}" if position.player else "somebody"
-    yield f"move {number} of {moves}: {who} plays {position.text or 'in [ ]'}"
+    mover = f"player {position.player}" if position.player else "an unknown player"
+    yield f"move {number} of {moves}: {mover} plays {position.text or 'in [ ]'}"
     if position.value:
         yield "expected: " + ", ".join(f"{score:.0%} player {n}" for n, score in enumerate(position.value, 1))
     if position.policy:
-        best = sorted(position.policy, key=lambda one: -one[2])[:5]
+        best = sorted(position.policy, key=lambda entry: -entry[2])[:5]
         yield "policy: " + ", ".join(f"{share:.0%} row {row + 1} column {column + 1}" for row, column, share in best)
 
 
 def _rules(client: Client, config: str) -> tuple[OutputRule, ...]:
-    """How the template of a config's selfplay counts its files."""
+    """Return the output rules of a config's self-play template, which define how games in a file are counted."""
     try:
-        found = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
+        game_config = decode_setting("config/x", bytes(client.setting(f"config/{config}").value).decode())
     except NotFound:
         note_unknown(client, config)
         raise fail(
-            f"{config} has no settings; `workload adopt` or `settings seed` make them.", EXIT_NOT_FOUND
+            f"{config} has no settings; create them with `workload adopt` or `settings seed`.", EXIT_NOT_FOUND
         ) from None
-    assert isinstance(found, GameConfig)  # the group says so
+    assert isinstance(game_config, GameConfig)  # Guaranteed by the `config/` prefix.
     try:
-        name = f"template/{found.selfplay.stage.template}"
+        name = f"template/{game_config.selfplay.stage.template}"
         template = decode_setting(name, bytes(client.setting(name).value).decode())
     except NotFound:
         return ()
-    assert isinstance(template, Template)  # the same
+    assert isinstance(template, Template)  # Guaranteed by the `template/` prefix.
     return template.outputs
 
 
 def _add(
-    client: Client, config: str, file: Path, rules: tuple[OutputRule, ...], seen: set[bytes], told: int
+    client: Client, config: str, file: Path, rules: tuple[OutputRule, ...], seen: set[bytes], declared_games: int
 ) -> AddedFile:
     with TemporaryDirectory(prefix="ringrift-games-") as folder:
         try:
-            found = importer.read(file, config, rules, seen, Path(folder))
+            parsed = importer.read(file, config, rules, seen, Path(folder))
         except importer.Unknown as error:
-            if not told:
-                return AddedFile(str(file), 0, reason=f"{error}; --games N says how many a file has")
-            found = importer.GameFile(file, told, {})
+            if not declared_games:
+                return AddedFile(str(file), 0, reason=f"{error}; specify the number of games per file with --games N")
+            parsed = importer.GameFile(file, declared_games, {})
         except importer.NoGames as error:
             return AddedFile(str(file), 0, reason=str(error))
-        if found.games and not client.add_games(found.path, config, found.games, name=file.name[-256:]).new:
-            return AddedFile(str(file), 0, reason="the cluster has this file already")
-        return AddedFile(str(file), found.games, dict(found.left_out))
+        if parsed.games and not client.add_games(parsed.path, config, parsed.games, name=file.name[-256:]).new:
+            return AddedFile(str(file), 0, reason="the cluster already has this file")
+        return AddedFile(str(file), parsed.games, dict(parsed.left_out))
 
 
 def _lines(added: AddedFiles) -> Iterable[Printable]:
-    def left_out(one: AddedFile) -> str:
-        return one.reason or ", ".join(f"{reason}: {count}" for reason, count in one.left_out.items())
+    def left_out(result: AddedFile) -> str:
+        return result.reason or ", ".join(f"{reason}: {count}" for reason, count in result.left_out.items())
 
     yield Table.of(added.files, "file games left_out", {"left_out": left_out})
-    hint = f"; `ringrift-node pipeline {added.config}` says what training waits for" if added.games else ""
+    hint = f"; run `ringrift-node pipeline {added.config}` to see the training status" if added.games else ""
     yield f"{many(added.games, 'game')} added{hint}"

@@ -1,4 +1,4 @@
-"""Commands for tests of a candidate against its champion."""
+"""Commands for gauntlets, the matches that test a candidate model against the champion."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringrift_cluster.protocol.gauntlets import GauntletFilter, GauntletList, Ga
 from statemachine.schema.gauntlets import Gauntlet
 from statemachine.tallies import games_of, score_of
 
-app = Group(help="Tests of a candidate against its champion.")
+app = Group(help="Test candidate models against the champion.")
 
 COLUMNS = (
     "gauntlet=spec.gauntlet config=spec.config status when:ago candidate opponent games won-drawn-lost elo 95_% note"
@@ -26,37 +26,44 @@ def start(
     config: Config,
     mode: Annotated[
         Thoroughness,
-        Option(help="20, 50 or 100 games: enough to find a difference of 240, 150 or 85 Elo."),
+        Option(help="Match length: 20, 50 or 100 games, enough to detect a difference of 240, 150 or 85 Elo."),
     ] = Thoroughness.STANDARD,
-    model: Annotated[str | None, Option(help="The candidate, such as g12; else the newest one.", names="model")] = None,
-    opponent: Annotated[
-        str | None, Option(help="The opponent, such as g5 or random; else the champion.", names="model")
+    model: Annotated[
+        str | None, Option(help="The candidate model, such as g12. Default: the newest candidate.", names="model")
     ] = None,
-    games: Annotated[int | None, Option(help="At most so many games, whatever the mode.", min=2, max=10**6)] = None,
-    gauntlet_id: Annotated[str | None, Option("--id", help="The id. The same id again starts nothing.")] = None,
+    opponent: Annotated[
+        str | None, Option(help="The opponent, such as g5 or random. Default: the champion.", names="model")
+    ] = None,
+    games: Annotated[int | None, Option(help="Maximum number of games. Overrides --mode.", min=2, max=10**6)] = None,
+    gauntlet_id: Annotated[
+        str | None, Option("--id", help="Gauntlet ID. Reusing an ID does not start a second gauntlet.")
+    ] = None,
 ) -> None:
-    """Test a model against the champion, or another opponent.
+    """Test a model against the champion or another opponent.
 
-    The result promotes or rejects the model only against the champion and with at least `gate.floor_games` games.
+    The result promotes or rejects the model only if the opponent is the champion and the gauntlet has at least
+    `gate.floor_games` games.
     """
-    wanted = GauntletRun(
+    request = GauntletRun(
         config=config, mode=mode, model=model, opponent=opponent, cap_games=games, gauntlet_id=gauntlet_id
     )
-    done = call.client.gauntlet_run(wanted)
-    name, status = done.result["gauntlet"], done.result["status"]
-    call.emit(done, lambda _: start_lines(name, status, "", f"gauntlet show {name}"))
+    response = call.client.gauntlet_run(request)
+    name, status = response.result["gauntlet"], response.result["status"]
+    call.emit(response, lambda _: start_lines(name, status, "", f"gauntlet show {name}"))
 
 
 @app.command("list")
 def listing(
     call: CliCall,
     config: OfConfig = "",
-    status: Annotated[str, Option(help="running, accepted, rejected, inconclusive, superseded or abandoned.")] = "",
+    status: Annotated[
+        str, Option(help="Filter by status: running, accepted, rejected, inconclusive, superseded or abandoned.")
+    ] = "",
     limit: Limit = 50,
 ) -> None:
     """List gauntlets, newest first."""
-    found = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
-    call.emit_list(found, COLUMNS, _cells(found), config=config)
+    page = call.client.gauntlet_results(GauntletFilter(config=config, status=status, limit=limit))
+    call.emit_list(page, COLUMNS, _cells(page), config=config)
 
 
 @app.command("show")
@@ -73,7 +80,7 @@ def show(call: CliCall, gauntlet_id: Annotated[str, Argument(help="The gauntlet 
 
 def _cells(page: GauntletList) -> Cells:
     def reading(row: Gauntlet) -> Statistic | None:
-        """How much stronger the candidate was, and the interval in which the truth is."""
+        """Return the candidate's Elo advantage with its confidence interval, or None if there are no results."""
         return page.readings.get(row.spec.gauntlet) if row.tally else None
 
     return {
@@ -82,7 +89,9 @@ def _cells(page: GauntletList) -> Cells:
         "when": lambda row: row.finished_at_ms or row.started_at_ms,
         "games": lambda row: games_of(row.tally),
         "won-drawn-lost": lambda row: "-".join(map(str, score_of(row.tally))),
-        "elo": lambda row: f"{found.elo:+.0f}" if (found := reading(row)) else "",
-        "95_%": lambda row: f"{found.elo_low:+.0f} to {found.elo_high:+.0f}" if (found := reading(row)) else "",
+        "elo": lambda row: f"{estimate.elo:+.0f}" if (estimate := reading(row)) else "",
+        "95_%": lambda row: (
+            f"{estimate.elo_low:+.0f} to {estimate.elo_high:+.0f}" if (estimate := reading(row)) else ""
+        ),
         "note": lambda row: row.evidence.note if row.evidence else "",
     }

@@ -1,4 +1,4 @@
-"""The command that shows figures over time."""
+"""The `history` command, which shows metrics over time."""
 
 from __future__ import annotations
 
@@ -13,58 +13,65 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.history import MAIN, History
 
 BARS = "▁▂▃▄▅▆▇█"
-#: values that fit into a line of a terminal
+#: Number of samples that fit on one terminal line.
 WIDTH = 48
 
 
 def history(
     call: CliCall,
     series: Annotated[
-        list[str] | None, Argument(help="Names, such as 'elo/*' or 'node/gpu-1/*'; else the main ones.")
+        list[str] | None, Argument(help="Series names, such as 'elo/*' or 'node/gpu-1/*'. Default: the main series.")
     ] = None,
-    hours: Annotated[float, Option(help="How far back.", min=0.1, max=168)] = 24,
-    day: Annotated[str, Option(help="One day instead: today, yesterday, or its date, such as 2026-01-31.")] = "",
+    hours: Annotated[float, Option(help="Number of past hours to include.", min=0.1, max=168)] = 24,
+    day: Annotated[str, Option(help="Show one day instead: today, yesterday, or a date such as 2026-01-31.")] = "",
 ) -> None:
-    """Show figures of the last hours, or of one day of the last week."""
-    wanted = series or [*MAIN, "games_per_hour/*", "elo/*"]
+    """Show metrics for recent hours or a day of the past week."""
+    patterns = series or [*MAIN, "games_per_hour/*", "elo/*"]
     begin, end = day_of(day, datetime.now()) if day else (-round(hours * 3600), 0)
-    call.emit(call.client.history(*wanted, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)), _lines)
+    call.emit(call.client.history(*patterns, begin=begin, end=end, step=max((end - begin) // WIDTH, 60)), _lines)
 
 
 def day_of(text: str, now: datetime) -> tuple[int, int]:
-    """The first second of a day of this machine's calendar, and its last one so far. Exits when it is no day."""
-    ago = {"today": 0, "yesterday": 1}.get(text.lower())
+    """Return the start and end of a local calendar day as Unix times, with the end capped at `now`.
+
+    Exits with an error if `text` is not a valid day.
+    """
+    days_ago = {"today": 0, "yesterday": 1}.get(text.lower())
     try:
-        day = date.fromisoformat(text) if ago is None else now.date() - timedelta(days=ago)
+        day = date.fromisoformat(text) if days_ago is None else now.date() - timedelta(days=days_ago)
     except ValueError as error:
-        raise fail(f"--day {text!r} is none; write today, yesterday or a date, 2026-01-31.", EXIT_USAGE) from error
-    begin, end = (datetime.combine(one, time.min) for one in (day, day + timedelta(days=1)))
+        raise fail(
+            f"invalid --day {text!r}: expected today, yesterday, or a date such as 2026-01-31.", EXIT_USAGE
+        ) from error
+    begin, end = (datetime.combine(boundary, time.min) for boundary in (day, day + timedelta(days=1)))
     return round(begin.timestamp()), round(min(end, now).timestamp())
 
 
 def _lines(value: History) -> Iterable[Printable]:
-    rows = [(name, values, [one for one in values if one is not None]) for name, values in value.series.items()]
+    rows = [
+        (name, values, [sample for sample in values if sample is not None]) for name, values in value.series.items()
+    ]
     yield Table(
-        ["series", "last", "least", "most", "in all", "course"],
+        ["series", "last", "min", "max", "total", "trend"],
         (
             (
                 name,
-                *(Quantity(f"{one:,.0f}") for one in (known[-1], min(known), max(known))),
+                *(Quantity(f"{sample:,.0f}") for sample in (samples[-1], min(samples), max(samples))),
                 Quantity(f"{value.counts[name]:,}" if name in value.counts else ""),
                 course(values),
             )
-            for name, values, known in rows
-            if known
+            for name, values, samples in rows
+            if samples
         ),
-        empty="nothing was noted of this; a voter notes its figures once a minute",
+        empty="no samples were recorded for this query; voters sample their metrics once a minute",
     )
     for warning in value.warnings:
         yield f"! {warning.sentence}"
 
 
 def course(values: Sequence[float | None]) -> str:
-    """The values as bars, and a blank where there is none."""
-    known = [value for value in values if value is not None]
-    low, high = min(known), max(known)
+    """Render the values as a sparkline, with a space for each missing value."""
+    samples = [value for value in values if value is not None]
+    low, high = min(samples), max(samples)
     step = (high - low) / (len(BARS) - 1) or 1
     return "".join(" " if value is None else BARS[round((value - low) / step)] for value in values)

@@ -1,4 +1,4 @@
-"""The command that shows the losses of trainings, and writes them for TensorBoard."""
+"""The `losses` command, which shows training losses and exports them for TensorBoard."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from ringrift_cluster.client import Client, ClientError
 from ringrift_cluster.protocol.jobs import JobFilter, JobLosses
 from statemachine.schema.jobs import LIVE_JOB, Job
 
-#: values of each loss, for a line and for a file
+#: Number of points to fetch per loss curve: for the summary table, and for a TensorBoard file.
 FEW, MANY = 2, 2000
 
 
 class TrainingLosses(msgspec.Struct, frozen=True):
-    """A training, and where each of its losses began and ended. `file` is what was written for TensorBoard."""
+    """A training run with the first and last value of each loss. `file` is the exported TensorBoard file, if any."""
 
     run: str
     node: str
@@ -41,72 +41,77 @@ class TrainingLosses(msgspec.Struct, frozen=True):
 def losses(
     call: CliCall,
     config: Config,
-    last: Annotated[int, Option(help="How many trainings, the newest first.", min=1, max=200)] = 10,
+    last: Annotated[int, Option(help="Number of training runs to show, newest first.", min=1, max=200)] = 10,
     tensorboard: Annotated[
-        Path | None, Option(help="Write them to this directory, for `tensorboard --logdir DIRECTORY`.")
+        Path | None, Option(help="Export the losses to this directory, for `tensorboard --logdir DIRECTORY`.")
     ] = None,
 ) -> None:
-    """Say where the losses of a config's trainings began and ended, also of the one that runs."""
+    """Show the first and last losses of each training run. Runs in progress are included."""
     jobs = _newest(call.client, config, last)
     if not jobs:
         note_unknown(call.client, config)
-        raise fail(f"{config} has no training yet; `ringrift-node pipeline {config}` says why.", EXIT_NOT_FOUND)
-    call.emit([_training(call.client, job, tensorboard) for job in jobs], lambda found: _lines(found, tensorboard))
+        raise fail(
+            f"{config} has no training runs yet; run `ringrift-node pipeline {config}` to see why.", EXIT_NOT_FOUND
+        )
+    call.emit([_training(call.client, job, tensorboard) for job in jobs], lambda runs: _lines(runs, tensorboard))
 
 
 def _newest(client: Client, config: str, last: int) -> list[Job]:
-    """The last attempt of each training on each node that it was on."""
-    found = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
-    rows = sorted([*found.active_jobs, *found.ended_jobs], key=lambda job: -job.granted_at_ms)
-    by_place = {(job.work, job.peer): job for job in reversed(rows)}
-    items = list(dict.fromkeys(job.work for job in rows))[:last]
-    return [job for job in rows if job.work in items and by_place[job.work, job.peer] is job]
+    """Return the latest job of each recent training run on each node that ran it."""
+    response = client.jobs(JobFilter(ended=True, work_type="training", config=config, limit=min(2 * last, 1000)))
+    jobs = sorted([*response.active_jobs, *response.ended_jobs], key=lambda job: -job.granted_at_ms)
+    latest_jobs = {(job.work, job.peer): job for job in reversed(jobs)}
+    items = list(dict.fromkeys(job.work for job in jobs))[:last]
+    return [job for job in jobs if job.work in items and latest_jobs[job.work, job.peer] is job]
 
 
 def _training(client: Client, job: Job, folder: Path | None) -> TrainingLosses:
     state = "runs" if job.actual in LIVE_JOB else str(job.actual)
     try:
-        found = client.job_losses(job.job, most=MANY if folder else FEW)
+        report = client.job_losses(job.job, most=MANY if folder else FEW)
     except ClientError as error:
         return TrainingLosses(job.work, job.peer, state, problem=str(error))
-    curves = {name: curve for name, curve in found.losses.items() if curve.steps}
+    curves = {name: curve for name, curve in report.losses.items() if curve.steps}
     if not curves:
-        return TrainingLosses(found.run, job.peer, state, problem="it has reported no losses")
+        return TrainingLosses(report.run, job.peer, state, problem="no losses reported")
     file = ""
     if folder is not None:
         path = run_folder(folder.expanduser(), job.config, job.work)
-        path /= f"events.out.tfevents.{found.began_at_ms // 1000}.{file_name(job.job)}"
-        points = _points(found)
+        path /= f"events.out.tfevents.{report.began_at_ms // 1000}.{file_name(job.job)}"
+        points = _points(report)
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_atomically(path, event_files.beginning(points[0].at_s) + event_files.encode(points))
         except OSError as error:
-            raise fail(f"{path} cannot be written: {error.strerror}; name another directory.", EXIT_USAGE) from error
+            raise fail(f"{path} cannot be written: {error.strerror}; choose another directory.", EXIT_USAGE) from error
         file = str(path)
     steps = max(curve.steps[-1] for curve in curves.values())
     ends = {name: (curve.values[0], curve.values[-1]) for name, curve in curves.items()}
-    return TrainingLosses(found.run, job.peer, state, steps, ends, file)
+    return TrainingLosses(report.run, job.peer, state, steps, ends, file)
 
 
-def _points(found: JobLosses) -> list[Point]:
-    """The curves as a program reported them: what it said together is one point."""
+def _points(report: JobLosses) -> list[Point]:
+    """Convert loss curves to points, merging the values that the program reported at the same time and step."""
 
     def values(name: str, curve: Curve) -> Iterable[tuple[tuple[int, int], str, float]]:
         for seconds, step, value in zip(curve.seconds, curve.steps, curve.values, strict=True):
             yield (seconds, step), name, float("nan") if value is None else value
 
-    told = sorted((one for name, curve in found.losses.items() for one in values(name, curve)), key=lambda one: one[0])
+    samples = sorted(
+        (sample for name, curve in report.losses.items() for sample in values(name, curve)),
+        key=lambda sample: sample[0],
+    )
     return [
-        Point(step, found.began_at_ms / 1000 + seconds, {name: value for _, name, value in same})
-        for (seconds, step), same in groupby(told, key=lambda one: one[0])
+        Point(step, report.began_at_ms / 1000 + seconds, {name: value for _, name, value in group})
+        for (seconds, step), group in groupby(samples, key=lambda sample: sample[0])
     ]
 
 
-def _lines(found: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
+def _lines(runs: list[TrainingLosses], folder: Path | None) -> Iterable[Printable]:
     def course(row: TrainingLosses) -> str:
         return row.problem or ", ".join(f"{name} {_said(first, end)}" for name, (first, end) in row.losses.items())
 
-    yield Table.of(found, "run node state steps losses", {"losses": course})
+    yield Table.of(runs, "run node state steps losses", {"losses": course})
     if folder is not None:
         yield f"tensorboard --logdir {folder}"
 

@@ -1,4 +1,4 @@
-"""Commands for counted matches."""
+"""Commands for the matches that ratings are computed from."""
 
 from __future__ import annotations
 
@@ -14,44 +14,49 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.matches import MatchFilter, NodeResults
 from statemachine.tallies import score_of
 
-app = Group(help="Counted matches.")
+app = Group(help="List rated match results, or void incorrect ones.")
 
 
 @app.command("list")
 def matches(
     call: CliCall,
     config: OfConfig = "",
-    player: Annotated[str, Option(help="A baseline, the first digits of a sha256, or with --config also g12.")] = "",
+    player: Annotated[
+        str,
+        Option(help="Filter by player: a baseline, a SHA-256 prefix, or a generation such as g12 (needs --config)."),
+    ] = "",
     limit: Limit = 50,
 ) -> None:
-    """List matches, newest first: what ratings rest on."""
-    found = call.client.matches(MatchFilter(config=config, player=player, limit=limit))
+    """List rated matches, newest first."""
+    page = call.client.matches(MatchFilter(config=config, player=player, limit=limit))
     columns = "match config when=at_ms:ago a=result.a b=result.b won-drawn-lost gauntlet void=voided"
     score = {"won-drawn-lost": lambda row: "-".join(map(str, score_of(row.result.tally)))}
-    call.emit_list(found, columns, score, config=config)
+    call.emit_list(page, columns, score, config=config)
 
 
 @app.command("void")
 def void(
     call: CliCall,
-    match: Annotated[str, Argument(help="The match's id.")] = "",
-    node: Annotated[str, Option(help="Instead of one match, all that this node reported.")] = "",
-    since: Annotated[str, Option(help="Of these only the ones counted since then: 90s, 30m, 12h or 7d ago.")] = "",
+    match: Annotated[str, Argument(help="The match ID.")] = "",
+    node: Annotated[str, Option(help="Void all matches that this node reported, instead of a single match.")] = "",
+    since: Annotated[str, Option(help="With --node, void only matches newer than this age: 90s, 30m, 12h or 7d.")] = "",
     reason: Reason = DEFAULT_REASON,
 ) -> None:
-    """Take a match, or those of a node, out of the ratings. Voiding them again changes nothing."""
+    """Exclude a match, or a node's matches, from the ratings. Voiding a match again has no effect."""
     if bool(match) == bool(node) or (since and not node):
-        raise fail("matches void takes a match, or --node with or without --since.", EXIT_USAGE)
+        raise fail("specify either a match ID or --node; --since requires --node.", EXIT_USAGE)
     if match:
-        call.emit(call.client.void_match(match, reason), outcome_line(f"match {match} is out of the ratings"))
+        call.emit(call.client.void_match(match, reason), outcome_line(f"match {match} is excluded from the ratings"))
         return
-    done = call.client.void_node_matches(node, reason, max_age_s=seconds(since, "--since") if since else 0)
-    call.emit(done, outcome_line(f"{many(done.result, 'match', 'matches')} of {node} taken out of the ratings"))
+    response = call.client.void_node_matches(node, reason, max_age_s=seconds(since, "--since") if since else 0)
+    call.emit(
+        response, outcome_line(f"{many(response.result, 'match', 'matches')} from {node} excluded from the ratings")
+    )
 
 
 @app.command("nodes")
 def nodes(call: CliCall) -> None:
-    """Compare the results of each node with those of the others."""
+    """Compare each node's results with those of other nodes."""
     call.emit(call.client.node_results(), _node_lines)
 
 
@@ -59,7 +64,7 @@ def _node_lines(value: NodeResults) -> Iterable[Printable]:
     if value.audits:
         yield Table.of(value.audits, "match config node=node_id repeated_by result=verdict")
     if not value.nodes:
-        yield "no two players have met often enough on two nodes"
+        yield "not enough data: no pair of players has played enough games on two different nodes"
         return
     yield Table.of(
         value.nodes, "node=node_id config a b groups score:.1% elsewhere=others_score:.1% chance:.2g verdict"

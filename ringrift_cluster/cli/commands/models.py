@@ -41,21 +41,21 @@ class Fetched(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-OfStatus = Annotated[str, Option(help="candidate, champion, former or rejected.")]
+OfStatus = Annotated[str, Option(help="Filter by status: candidate, champion, former or rejected.")]
 
-app = Group(help="Trained models.")
+app = Group(help="Manage trained models.")
 
 
 @app.command("list")
 def model_list(call: CliCall, config: OfConfig = "", status: OfStatus = "", limit: Limit = 50) -> None:
-    """List models, newest first, as `models` alone does."""
-    found = call.client.models(ModelFilter(config=config, status=status, limit=limit))
+    """List models, newest first (the default subcommand)."""
+    page = call.client.models(ModelFilter(config=config, status=status, limit=limit))
     columns = "config generation status model=digest made=created_at_ms:ago promoted=promoted_at_ms:ago parent evidence"
-    call.emit_list(found, columns, {"evidence": _evidence}, config=config)
+    call.emit_list(page, columns, {"evidence": _evidence}, config=config)
 
 
 def _evidence(row: Model) -> str:
-    """Why a model has its status, or why a candidate was not tested."""
+    """Explain why a model has its status, or why a candidate was not tested."""
     if (failed := failed_tests_of(row)) is not None:
         return f"not tested: {failed.reason}"
     if row.evidence is None:
@@ -65,46 +65,55 @@ def _evidence(row: Model) -> str:
 
 
 Named = Annotated[
-    list[str], Argument(help="g12, champion, or the first digits of its sha256; before it its config.", names="model")
+    list[str], Argument(help="Optional game config, then the model: g12, champion, or a SHA-256 prefix.", names="model")
 ]
 
 
 def _named(words: list[str]) -> tuple[str, str]:
-    """The config, if it is given, and the model of `hex8_2p g12`. Exits with a sentence for more words."""
+    """Split arguments such as `hex8_2p g12` into an optional config and a model. Exit if there are more than two."""
     if len(words) > 2:
-        raise fail(f"{' '.join(words)!r} is no model; write g12, or hex8_2p g12.", EXIT_USAGE)
+        raise fail(
+            f"invalid model {' '.join(words)!r}: expected [CONFIG] MODEL, such as g12 or hex8_2p g12.", EXIT_USAGE
+        )
     return (words[0] if words[1:] else ""), words[-1]
 
 
 @app.command("show", config_first=True)
 def show(call: CliCall, model: Named) -> None:
-    """Show where a model comes from, and why it was promoted.
+    """Show a model's provenance and why it was promoted.
 
-    Its code, parameters, games, parent, machine time, and its test.
+    The output includes the model's code version, parameters, games, parent, machine time and gating match.
     """
     config, name = _named(model)
-    found = call.client.model(name, ModelQuery(config=config))
-    call.emit(found, lambda value: _origin(value, call.client.raft_state().clock_ms))
+    view = call.client.model(name, ModelQuery(config=config))
+    call.emit(view, lambda value: _origin(value, call.client.raft_state().clock_ms))
 
 
 def _origin(value: ModelView, now_ms: int) -> Iterable[str]:
-    row = value.model
-    promoted = f", promoted {ago(row.promoted_at_ms, now_ms)}" if row.promoted_at_ms else ""
-    parent = f" from {value.names.get(row.parent, short(row.parent))}" if row.parent else ""
-    made = "trained" if row.work else "brought here"
-    kept = "; it is kept" if row.kept else ""
+    model = value.model
+    promoted = f", promoted {ago(model.promoted_at_ms, now_ms)}" if model.promoted_at_ms else ""
+    parent = f" from {value.names.get(model.parent, short(model.parent))}" if model.parent else ""
+    origin = "trained" if model.work else "imported"
+    kept = "; protected from deletion" if model.kept else ""
     yield (
-        f"{row.config} g{row.generation} is {_STATUS[row.status]}{promoted}, "
-        f"{made} {ago(row.created_at_ms, now_ms)}{parent}{kept}"
+        f"{model.config} g{model.generation} is {_STATUS[model.status]}{promoted}, "
+        f"{origin} {ago(model.created_at_ms, now_ms)}{parent}{kept}"
     )
-    lines = [("sha256", row.digest)]
+    lines = [("sha256", model.digest)]
     if value.derivation is not None:
-        lines += lines_about(value.derivation, value.names, row.created_at_ms)
+        lines += lines_about(value.derivation, value.names, model.created_at_ms)
         lines.append(("template", f"{value.derivation.template} {pairs(value.derivation.params)}".strip()))
-    test = next((one for one in value.gauntlets if row.evidence and one.spec.gauntlet == row.evidence.gauntlet), None)
-    lines.append(("test", _result(test, value.names) if test is not None else _evidence(row)))
+    test = next(
+        (
+            gauntlet
+            for gauntlet in value.gauntlets
+            if model.evidence and gauntlet.spec.gauntlet == model.evidence.gauntlet
+        ),
+        None,
+    )
+    lines.append(("test", _result(test, value.names) if test is not None else _evidence(model)))
     if value.missing:
-        lines.append(("again", f"it cannot be made again: {value.missing}"))
+        lines.append(("reproduce", f"not possible: {value.missing}"))
     for name, text in lines:
         if text:
             yield f"  {name:<10} {text}"
@@ -119,7 +128,7 @@ _STATUS = {
 
 
 def _result(test: Gauntlet, names: dict[str, str]) -> str:
-    """How a test came out, from the side of the candidate."""
+    """Format a gauntlet's result from the candidate's point of view."""
     won, drawn, lost = score_of(test.tally)
     opponent = names.get(model_of(test.spec.opponent), test.spec.opponent)
     return f"{test.status} against {opponent}: {won} won, {drawn} drawn, {lost} lost ({test.spec.gauntlet})"
@@ -127,31 +136,32 @@ def _result(test: Gauntlet, names: dict[str, str]) -> str:
 
 @app.command("keep", config_first=True)
 def keep(call: CliCall, model: Named) -> None:
-    """Keep a model and what making it again needs.
+    """Protect a model and its inputs from deletion.
 
-    That is its games, its parent and the version of its code.
+    The inputs are the games, parent model and code version that are needed to reproduce the model.
     """
     _keep(call, model, keep=True)
 
 
 @app.command("release", config_first=True)
 def release(call: CliCall, model: Named) -> None:
-    """Keep a model no longer than others."""
+    """Undo `models keep`, so that normal retention applies."""
     _keep(call, model, keep=False)
 
 
 def _keep(call: CliCall, words: list[str], *, keep: bool) -> None:
     config, name = _named(words)
     call.client.keep_model(name, config, keep=keep)
-    found = call.client.model(name, ModelQuery(config=config))
-    call.emit(found, _kept)
+    view = call.client.model(name, ModelQuery(config=config))
+    call.emit(view, _kept)
 
 
 def _kept(value: ModelView) -> Iterable[str]:
-    row = value.model
-    yield f"{row.config} g{row.generation} is {'kept' if row.kept else 'kept no longer than others'}"
-    if row.kept and value.missing:
-        yield f"it cannot be made again: {value.missing}"
+    model = value.model
+    retention = "protected from deletion" if model.kept else "subject to normal retention"
+    yield f"{model.config} g{model.generation} is {retention}"
+    if model.kept and value.missing:
+        yield f"the model cannot be reproduced: {value.missing}"
 
 
 @app.command("reproduce", config_first=True)
@@ -160,11 +170,11 @@ def reproduce(
     model: Named,
     candidate: Annotated[bool, Option("--candidate", help="Test the new model like every other candidate.")] = False,
 ) -> None:
-    """Train a model again, as it was trained.
+    """Repeat the training run that produced a model.
 
-    With the same code, template, parameters, inputs and seed.
+    The run uses the same code, template, parameters, inputs and seed.
 
-    The loop of its config takes no notice. The new model is only a file, unless --candidate is given.
+    The config's training pipeline is not affected. The new model is only stored as a file, unless --candidate is given.
     """
     config, name = _named(model)
     call.emit(call.client.reproduce(Remaking(model=name, config=config, candidate=candidate)), _remade)
@@ -180,32 +190,34 @@ def get(
     call: CliCall,
     config: Config,
     model: Annotated[
-        str, Argument(help="g12, or the first digits of its sha256; else the champion.", names="model")
+        str, Argument(help="A generation such as g12, or a SHA-256 prefix. Default: the champion.", names="model")
     ] = "",
-    out: Annotated[Path | None, Option(help="The file to write; else CONFIG-GENERATION here.")] = None,
+    out: Annotated[
+        Path | None, Option(help="Output file. Default: CONFIG-GENERATION in the current directory.")
+    ] = None,
 ) -> None:
-    """Write the champion of a config, or another model, to a file."""
+    """Download a config's champion, or another model."""
     row = call.client.model(model or "champion", ModelQuery(config=config)).model
-    ending = "".join(PurePosixPath(call.client.artifact(row.digest).artifact.name).suffixes[-1:])
-    file = out or Path(f"{config}-g{row.generation}{ending}")
+    suffix = "".join(PurePosixPath(call.client.artifact(row.digest).artifact.name).suffixes[-1:])
+    file = out or Path(f"{config}-g{row.generation}{suffix}")
     size = call.client.download(row.digest, file)
-    call.emit(Fetched(str(file), row.digest, row.generation, size), lambda found: [f"{file}: g{found.generation}"])
+    call.emit(Fetched(str(file), row.digest, row.generation, size), lambda result: [f"{file}: g{result.generation}"])
 
 
 @app.command("add")
 def add(
     call: CliCall,
     config: Config,
-    file: Annotated[Path, Argument(help="The file of a model that was made elsewhere.")],
+    file: Annotated[Path, Argument(help="The model file to import.")],
     force: ForceConfig = False,
 ) -> None:
-    """Bring a model into the cluster. It is a candidate, and is tested like one that was trained here."""
+    """Import a model as a candidate. It is tested like a model that the cluster trained."""
     if not file.is_file():
-        raise fail(f"{file} is no file.", EXIT_USAGE)
+        raise fail(f"{file} does not exist or is not a regular file.", EXIT_USAGE)
     refuse_mistyped_configs(call.client, [config], force=force)
     digest = call.client.upload(file, kind="model", config=config)
     row = call.client.model(digest).model
-    call.emit(row, lambda found: [f"{short(found.digest)} is {found.status} g{found.generation} of {config}"])
+    call.emit(row, lambda model: [f"{short(model.digest)} is {model.status} g{model.generation} of {config}"])
 
 
 @app.command("promote")
@@ -215,18 +227,18 @@ def promote(
     model: Annotated[
         str,
         Argument(
-            help="A candidate or a rejected model: g12, or the first digits of its sha256.",
+            help="A candidate or rejected model, as a generation such as g12 or a SHA-256 prefix.",
             names="model",
         ),
     ],
     reason: Reason = DEFAULT_REASON,
 ) -> None:
-    """Make a model the champion, whatever the result of its tests.
+    """Make a model the champion, regardless of test results.
 
-    The reason is kept with the model and in the event. A former champion returns with `models rollback`.
+    The reason is recorded with the model and in the event. To restore a former champion, use `models rollback`.
     """
-    done = call.client.promote(config, model, reason)
-    call.emit(done, outcome_line(f"{short(done.result['model'])} is the champion of {config}"))
+    response = call.client.promote(config, model, reason)
+    call.emit(response, outcome_line(f"{short(response.result['model'])} is the champion of {config}"))
 
 
 @app.command("rollback")
@@ -237,17 +249,17 @@ def rollback(
     model: Annotated[
         str,
         Argument(
-            help="A former champion: g12, or the first digits of its sha256; else the one before.",
+            help="A former champion, as a generation such as g12 or a SHA-256 prefix. Default: the previous champion.",
             names="model",
         ),
     ] = "",
 ) -> None:
-    """Undo the last promotion, or go back to a former champion."""
+    """Undo the last promotion, or restore a former champion."""
     if not model:
         former = call.client.models(ModelFilter(config=config, status=ModelStatus.FORMER, limit=1000)).models
         if not former:
             note_unknown(call.client, config)
             raise fail(f"{config} has no former champion.", EXIT_NOT_FOUND)
         model = max(former, key=lambda row: row.promoted_at_ms).digest
-    done = call.client.rollback(config, model, reason)
-    call.emit(done, outcome_line(f"{short(done.result['model'])} is the champion of {config}"))
+    response = call.client.rollback(config, model, reason)
+    call.emit(response, outcome_line(f"{short(response.result['model'])} is the champion of {config}"))

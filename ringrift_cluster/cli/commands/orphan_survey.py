@@ -15,7 +15,7 @@ from statemachine.schema.artifacts import STORE
 from statemachine.schema.models import ModelStatus
 from statemachine.schema.peers import SSH, PeerStatus
 
-#: the order in which a model passes through its statuses between two promotions
+#: The order in which a model passes through its statuses between two promotions.
 _LIFECYCLE = (ModelStatus.CANDIDATE, ModelStatus.REJECTED, ModelStatus.CHAMPION, ModelStatus.FORMER)
 
 
@@ -36,20 +36,20 @@ class OrphanedFile(Struct, frozen=True):
 
     @property
     def config(self) -> str:
-        """The game config. A model that was taken over from a branch has a different one than its file."""
+        """The game config. For a model promoted from a branch, this differs from the config of its artifact."""
         record = self.metadata.model or self.metadata.artifact
         return record.config if record else ""
 
 
 @dataclass
 class Survey:
-    #: oldest first
+    #: Sorted oldest first.
     files: list[OrphanedFile] = field(default_factory=list)
-    #: by holder: the node that manages it
+    #: Maps each holder (a node or bucket) to the node that manages it.
     nodes: dict[str, str] = field(default_factory=dict)
-    #: by holder: why it could not be examined
+    #: Maps each holder that could not be examined to the reason.
     skipped: dict[str, str] = field(default_factory=dict)
-    #: by bucket: the other cluster that owns it
+    #: Maps each bucket that another cluster owns to that cluster's ID.
     unclaimed: dict[str, str] = field(default_factory=dict)
 
 
@@ -71,7 +71,7 @@ def survey(client: Client, only_holder: str = "") -> Survey:
 
 
 def _list_holder(client: Client, holder: str, nodes: Sequence[str], result: Survey) -> list[Orphan]:
-    """List a holder through the first of `nodes` that manages it, and record that node or the failure."""
+    """List a holder's orphans through the first of `nodes` that manages it, and record that node or the failure."""
     reason = "no live node manages it" if holder.startswith(STORE) else "the node is down"
     for node in nodes:
         try:

@@ -21,20 +21,20 @@ from ringrift_cluster.protocol.orphans import PAGE_FILES
 from statemachine.commands.orphans import RegisterOrphan
 from statemachine.schema.models import ModelStatus
 
-Digests = Annotated[list[str] | None, Argument(help="Only these files: digests, or their first digits.")]
+Digests = Annotated[list[str] | None, Argument(help="Only the files with these digests or digest prefixes.")]
 Holder = Annotated[str, Option("--node", help="Only this node, or this bucket (store:BUCKET/PREFIX).")]
 OfKind = Annotated[str, Option(help="Only files of this kind (games, model, ...); `unknown` if without metadata.")]
 DryRun = Annotated[bool, Option("--dry-run", help="List the affected files and change nothing.")]
 Yes = Annotated[bool, Option("--yes", help="Do not ask for confirmation.")]
 
 UNKNOWN = "unknown"
-#: programs choose a reader by the file name extension
+#: Default file name for each format. Programs choose a reader by the file name extension.
 GAME_FILE_NAMES = {"sqlite": "games.db", "json": "games.jsonl", "zip": "games.npz"}
 
 
 class OrphanList(Struct, frozen=True):
     files: list[OrphanedFile]
-    #: by node or bucket: why it could not be examined
+    #: Maps each node or bucket that could not be examined to the reason.
     skipped: dict[str, str]
 
 
@@ -44,14 +44,14 @@ class OrphanChanges(Struct, frozen=True):
     files: list[OrphanedFile]
     skipped: dict[str, str]
     dry_run: bool
-    #: by digest: why the cluster rejected it
+    #: Maps the digest of each rejected file to the reason.
     rejected: dict[str, str] = {}
 
 
 def orphans(
     call: CliCall, digests: Digests = None, node: Holder = "", kind: OfKind = "", config: OfConfig = ""
 ) -> None:
-    """List kept files of other clusters. Covers all nodes and buckets."""
+    """List orphaned files left by other clusters. Covers all nodes and buckets."""
     result = _survey(call, node)
     files = _select(result.files, digests, kind, config)
     call.emit(OrphanList(files, result.skipped), lambda _: _lines(files, "kept"))
@@ -139,7 +139,7 @@ def purge(
     dry_run: DryRun = False,
     yes: Yes = False,
 ) -> None:
-    """Permanently delete kept files of other clusters. Files that this cluster lists are never deleted."""
+    """Permanently delete orphaned files of other clusters. Files that this cluster lists are never deleted."""
     result = _survey(call, node)
     files = _select(result.files, digests, kind, config)
     if dry_run or not files:

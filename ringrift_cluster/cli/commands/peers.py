@@ -32,32 +32,32 @@ from statemachine.artifacts import last_copies
 from statemachine.artifacts.last_copies import LastCopies
 from statemachine.schema.peers import Peer
 
-#: how often the jobs of a draining node are checked
+#: How often the jobs of a draining node are checked.
 LOOK_S = 1.0
-#: jobs that still run so long after the deadline ignore it
+#: Monitoring fails if jobs are still running this long after the drain deadline.
 OVERDUE_S = 300.0
-#: monitoring gives up when no last copy was saved for this long
+#: Monitoring fails if none of the files stored only on the node has been copied for this long.
 STALLED_S = last_copies.COPY_MS / 1000
 
 
-app = Group(help="The nodes of the cluster.")
+app = Group(help="List and inspect the nodes of the cluster.")
 
 
 @app.command("list")
 def listing(call: CliCall, limit: Limit = 1000) -> None:
     """List all nodes."""
-    found = call.client.peers(PeerFilter(limit=limit))
+    response = call.client.peers(PeerFilter(limit=limit))
     columns = (
         "node=peer status role heard=heard_at_ms:ago slots=facts.cpu_slots gpus memory=facts.ram_bytes:bytes "
         "free_disk:bytes release=facts.release address note"
     )
     cells: Cells = {
         "gpus": lambda row: len(row.facts.gpus),
-        # Above the space that its node keeps free; some say nothing of their disk.
+        # Free space beyond the node's reserve. Some nodes do not report disk usage.
         "free_disk": lambda row: row.facts.disk_free_bytes if row.facts.disk_bytes else None,
         "note": _peer_note,
     }
-    call.emit_list(found, columns, cells, note=f"{found.alive} alive of {found.total}")
+    call.emit_list(response, columns, cells, note=f"{response.alive} alive of {response.total}")
 
 
 @app.command("show")
@@ -75,14 +75,14 @@ def _node_lines(view: PeerView) -> Iterable[Printable]:
 
 def _peer_note(row: Peer) -> str:
     drained = f"draining: {row.drain_reason}".rstrip(": ") if row.draining else ""
-    held = f"held back: {row.held_reason}" if row.held_until_ms else ""
+    quarantined = f"quarantined: {row.held_reason}" if row.held_until_ms else ""
     left = f"left: {row.left}" if row.left else ""
-    blamed = many(row.failures, "failure") if row.failures else ""
-    return "; ".join(part for part in (left, drained, held, row.facts.not_ready, blamed) if part)
+    failures = many(row.failures, "failure") if row.failures else ""
+    return "; ".join(part for part in (left, drained, quarantined, row.facts.not_ready, failures) if part)
 
 
 class DrainProgress(msgspec.Struct, frozen=True):
-    """The jobs of a draining node that ended since the last check, how many still run, and its last copies."""
+    """Drain progress: jobs finished since the last check, jobs still running, and files stored only on the node."""
 
     node: str
     ended: tuple[str, ...]
@@ -96,30 +96,37 @@ def drain(
     node_id: Node,
     reason: Reason = "",
     deadline: Annotated[
-        str, Option(help="Stop the jobs that still run after this: 90s, 10m, 2h. Left out: let them finish.")
+        str,
+        Option(
+            help="Stop jobs that are still running after this time, such as 90s, 10m or 2h. Default: let them finish."
+        ),
     ] = "0",
-    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Stop its jobs now.")] = False,
-    monitor: Annotated[bool, Option("--monitor", help="Wait until its jobs end and its files are copied.")] = False,
+    stop_jobs: Annotated[bool, Option("--stop-jobs", help="Stop the node's jobs immediately.")] = False,
+    monitor: Annotated[
+        bool, Option("--monitor", help="Wait until the node's jobs have finished and its files are copied.")
+    ] = False,
 ) -> None:
-    """Give a node no new jobs. Files of which it has the last copy are copied to other nodes.
+    """Stop scheduling jobs on a node. Files that are stored only on this node are copied to other nodes.
 
-    With --monitor, exit code 0 means that no job and no last copy is left; 1, that the node was undrained, its jobs do
-    not end, or its files cannot be copied.
+    With --monitor, exit code 0 means that the node has no jobs and no files without a copy elsewhere. Exit code 1 means
+    that the node was undrained, its jobs did not stop, or its files cannot be copied.
     """
-    # A deadline of 0 is none.
+    # A deadline of 0 means no deadline, so --stop-jobs uses 1 ms.
     deadline_s = 0.001 if stop_jobs else seconds(deadline)
-    done = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
+    result = call.client.drain(node_id, reason=reason, deadline_s=deadline_s)
     if not monitor:
-        call.emit(done, outcome_line(f"{node_id} gets no new work{' and its jobs are stopped' * stop_jobs}"))
+        call.emit(
+            result, outcome_line(f"{node_id} will receive no new jobs{' and its jobs are being stopped' * stop_jobs}")
+        )
         return
-    last = DrainProgress(node_id, (), 0)
+    progress = DrainProgress(node_id, (), 0)
     try:
-        for last in watch_drain(call.client, node_id, deadline_s):
-            call.emit(last, _progress_lines)
+        for progress in watch_drain(call.client, node_id, deadline_s):
+            call.emit(progress, _progress_lines)
     except KeyboardInterrupt:
-        undo = f"`ringrift-node undrain {node_id}` lets it take work again"
-        raise fail(f"{node_id} still gets no new work; {undo}.", EXIT_INTERRUPTED) from None
-    if last.problem:
+        undo = f"run `ringrift-node undrain {node_id}` to resume scheduling"
+        raise fail(f"{node_id} is still draining; {undo}.", EXIT_INTERRUPTED) from None
+    if progress.problem:
         raise Exit(EXIT_REFUSED)
 
 
@@ -130,43 +137,43 @@ def watch_drain(
     monotonic_s: Callable[[], float] = time.monotonic,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Iterator[DrainProgress]:
-    """Yields the progress after each change; the last one has a problem, or neither jobs nor last copies left."""
-    began, known = monotonic_s(), None
-    known_copies, changed_s = 0, began
+    """Yield the drain progress after each change, until a problem occurs or no jobs and no last copies remain."""
+    started_s, previous_jobs = monotonic_s(), None
+    previous_copies, changed_s = 0, started_s
     while True:
         try:
-            seen = client.peer(node)
+            view = client.peer(node)
         except (Unavailable, Unreachable):
-            sleep(LOOK_S)  # there is no leader for a moment; the drain continues without this command
+            sleep(LOOK_S)  # The leader is briefly unavailable; the drain continues regardless.
             continue
-        live, problem = {job.job for job in seen.jobs}, ""
-        copies = seen.last_copies or LastCopies()
-        changed, known_copies = copies.count != known_copies, copies.count
+        live, problem = {job.job for job in view.jobs}, ""
+        copies = view.last_copies or LastCopies()
+        changed, previous_copies = copies.count != previous_copies, copies.count
         if changed or live:
             changed_s = monotonic_s()
         busy = bool(live or copies.count)
-        if busy and not seen.peer.draining:
-            problem = f"{node} was put back into placement"
-        elif live and deadline_s and monotonic_s() - began > deadline_s + OVERDUE_S:
+        if busy and not view.peer.draining:
+            problem = f"{node} was undrained"
+        elif live and deadline_s and monotonic_s() - started_s > deadline_s + OVERDUE_S:
             problem = f"{many(len(live), 'job')} of {node} still running long after the deadline"
         elif not live and copies.obstacle:
             problem = f"the files cannot be copied: {copies.obstacle}"
         elif copies.count and monotonic_s() - changed_s > STALLED_S:
             problem = f"no file was copied for {STALLED_S / 60:.0f} min; see `ringrift-node artifacts status`"
-        ended = () if known is None else tuple(sorted(known - live))
-        if known is None or ended or changed or problem or not busy:
+        ended = () if previous_jobs is None else tuple(sorted(previous_jobs - live))
+        if previous_jobs is None or ended or changed or problem or not busy:
             yield DrainProgress(node, ended, len(live), problem, copies)
         if problem or not busy:
             return
-        known = live
+        previous_jobs = live
         sleep(LOOK_S)
 
 
 def _progress_lines(value: DrainProgress) -> Iterator[str]:
     yield from (f"{job} ended" for job in value.ended)
     if value.last_copies.count:
-        most = last_copies.MAX_LISTED if value.problem else 3
-        yield f"{value.node} has the last copy of {last_copies.describe(value.last_copies, most)}"
+        limit = last_copies.MAX_LISTED if value.problem else 3
+        yield f"{value.node} has the last copy of {last_copies.describe(value.last_copies, limit)}"
     if value.problem:
         yield f"! {value.problem}"
     elif value.running:
@@ -176,31 +183,31 @@ def _progress_lines(value: DrainProgress) -> Iterator[str]:
 
 
 def undrain(call: CliCall, node_id: Node) -> None:
-    """Let a node get jobs again."""
-    call.emit(call.client.undrain(node_id), outcome_line(f"{node_id} takes work again"))
+    """Resume scheduling jobs on a node."""
+    call.emit(call.client.undrain(node_id), outcome_line(f"{node_id} accepts jobs again"))
 
 
 def retire(
     call: CliCall,
     node_id: Node,
     reason: Reason = "",
-    force: Annotated[bool, Option("--force", help="Retire it even if it has the last copy of a file.")] = False,
+    force: Annotated[bool, Option("--force", help="Retire the node even if it has the last copy of a file.")] = False,
 ) -> None:
-    """Remove a node and its token from the cluster. It must be drained or dead, and its process must have ended.
+    """Permanently remove a node and its token. The node must be drained or dead, and its process must have exited.
 
-    A node that has the last copy of a file is refused, unless it is dead or --force is given.
+    The command fails if the node has the last copy of a file, unless the node is dead or --force is given.
     """
     view = call.client.peer(node_id)
     copies = view.last_copies or LastCopies()
     try:
         # Releases before 0.4.0 report no last copies, have no guard, and reject `force`.
-        done = call.client.remove_peer(node_id, reason, force=force and view.last_copies is not None)
+        result = call.client.remove_peer(node_id, reason, force=force and view.last_copies is not None)
     except Conflict as error:
         if not view.peer.draining or (copies.count and not force):
             raise
-        hint = f"if its process has ended, ask again when `ringrift-node nodes` shows {node_id} as suspect"
+        hint = f"if its process has exited, try again when `ringrift-node nodes` shows {node_id} as suspect"
         raise fail(f"{error}; {hint}", EXIT_REFUSED) from error
-    call.emit(done, outcome_line(f"{node_id} is no node of the cluster any more"))
+    call.emit(result, outcome_line(f"{node_id} was removed from the cluster"))
     if copies.count:
         files = last_copies.describe(copies, last_copies.MAX_LISTED)
         print_text(f"! {node_id} had the last copy of {files}; keep its data directory to recover them", err=True)

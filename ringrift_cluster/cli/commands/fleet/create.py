@@ -1,7 +1,7 @@
-"""The command `fleet create`: a new cluster with certificates and tokens, on machines that are reached over SSH.
+"""The `fleet create` command, which deploys a new cluster with certificates and tokens over SSH.
 
-What it makes for the operator lies in one directory (`OwnCluster`). Until the first voter is started everything may be
-made again; after that the list of the voters stands, and each step does what is missing.
+The operator's files are stored in one directory (`OwnCluster`). They can be regenerated until the first voter starts.
+After that, the voter list is fixed, and running the command again performs only the missing steps.
 """
 
 from __future__ import annotations
@@ -59,27 +59,27 @@ from ringrift_cluster.security.secret_text import fresh_secret
 from statemachine.types import Scope
 
 AUTHORITY_DAYS = 3650
-#: the longest for which every browser takes a certificate of an authority that was imported
+#: The longest validity period that all browsers accept for a certificate signed by an imported CA.
 VOTER_DAYS = 825
 AUTHORITY = "ringrift cluster authority"
 
 
 class Created(msgspec.Struct, frozen=True):
-    """A cluster that runs, and how to go on with it."""
+    """A running cluster, and the information needed to use it."""
 
     page: str
     browser_ca: str
     token_file: str
-    #: the command that adds a machine
+    #: The command that adds another machine.
     next: str
-    #: voters that are not installed yet, and installed ones that are not up
+    #: Voters that are not installed yet (`missing`), and installed voters that are unreachable (`down`).
     missing: list[str]
     down: list[str]
 
 
 def create_cluster(
     hosts: list[str],
-    way: Access,
+    ssh_access: Access,
     *,
     accept_new: bool,
     known: Path | None,
@@ -88,195 +88,210 @@ def create_cluster(
     extra: str,
     as_json: bool,
 ) -> None:
-    """Make a cluster, or complete one that was begun. Exits with 1 while a voter is missing.
+    """Create a cluster, or finish creating one. Exit with code 1 if a voter is still not installed.
 
-    `known` is a hosts file.
+    `known` is the path of a hosts file.
     """
-    own = OwnCluster.here()
+    cluster_files = OwnCluster.here()
     try:
-        places = _places(hosts, known)
-        given = node_settings(settings, known=True)
-        at = {place.name: host_of(target_of(place.machine, way)) for place in places}
-        voters = founding_voters(at, tuple(filter(None, re.split(r"[,\s]+", cluster))), given)
-        _refuse_other(own, voters)
+        targets = _places(hosts, known)
+        overrides = node_settings(settings, known=True)
+        addresses = {target.name: host_of(target_of(target.machine, ssh_access)) for target in targets}
+        voters = founding_voters(addresses, tuple(filter(None, re.split(r"[,\s]+", cluster))), overrides)
+        _refuse_other(cluster_files, voters)
     except (ValueError, SettingsError, OSError) as error:
         raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
     try:
-        created = _create(own, places, voters, way, given, extra, accept_new=accept_new, as_json=as_json)
+        created = _create(
+            cluster_files, targets, voters, ssh_access, overrides, extra, accept_new=accept_new, as_json=as_json
+        )
     except KeyboardInterrupt:
-        raise fail("interrupted; the same command goes on from here.", EXIT_INTERRUPTED) from None
+        raise fail("interrupted; run the same command again to resume.", EXIT_INTERRUPTED) from None
     emit(created, as_json, created_lines)
     if created.missing:
         raise Exit(EXIT_REFUSED)
 
 
-def _places(hosts: list[str], known: Path | None) -> list[NamedMachine]:
-    """The machines on the command line. Raises ValueError and OSError."""
+def _places(hosts: list[str], hosts_path: Path | None) -> list[NamedMachine]:
+    """Resolve the machines given on the command line. Raises ValueError or OSError."""
     fleet = Fleet([], [])
-    if known is not None:
+    if hosts_path is not None:
         try:
-            found = hosts_file.read(known.expanduser().read_bytes(), known.name).machines
+            machines = hosts_file.read(hosts_path.expanduser().read_bytes(), hosts_path.name).machines
         except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
-            raise ValueError(f"{known} cannot be read: {file_error(error)}") from error
-        fleet = Fleet([MachineView(name, one, 0, "", "", "", False) for name, one in found.items()], [])
-    places = [place_of(text, fleet) for text in hosts]
-    names = [place.name for place in places]
-    if twice := next((name for name in names if names.count(name) > 1), ""):
-        raise ValueError(f"two machines are called {twice}; give one another name")
-    return places
+            raise ValueError(f"{hosts_path} cannot be read: {file_error(error)}") from error
+        fleet = Fleet([MachineView(name, machine, 0, "", "", "", False) for name, machine in machines.items()], [])
+    targets = [place_of(text, fleet) for text in hosts]
+    names = [target.name for target in targets]
+    if duplicate := next((name for name in names if names.count(name) > 1), ""):
+        raise ValueError(f"duplicate machine name {duplicate}; give each machine a unique name")
+    return targets
 
 
-def _refuse_other(own: OwnCluster, voters: tuple[str, ...]) -> None:
-    """Raises ValueError when this operator has another cluster."""
-    begun = own.voters.read_text(encoding="utf-8").split() if own.voters.exists() else [*voters]
-    if begun != [*voters]:
+def _refuse_other(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
+    """Raise ValueError if the operator's directory already belongs to a cluster with different voters."""
+    existing = cluster_files.voters.read_text(encoding="utf-8").split() if cluster_files.voters.exists() else [*voters]
+    if existing != [*voters]:
         raise ValueError(
-            f"{own.folder} has the cluster of {' '.join(begun)}; name the same machines to complete it, add others with"
-            " `ringrift-node fleet install`, or set RINGRIFT_HOME to a new directory for a second cluster"
+            f"{cluster_files.folder} already belongs to a cluster with the voters {' '.join(existing)};"
+            " specify the same machines to finish creating it, add machines with `ringrift-node fleet install`, or"
+            " set RINGRIFT_HOME to a new directory to create a second cluster"
         )
 
 
 def _create(
-    own: OwnCluster,
-    places: list[NamedMachine],
+    cluster_files: OwnCluster,
+    targets: list[NamedMachine],
     voters: tuple[str, ...],
-    way: Access,
+    ssh_access: Access,
     settings: Mapping[str, Any],
     extra: str,
     *,
     accept_new: bool,
     as_json: bool,
 ) -> Created:
-    there: dict[str, MachineView] = {}
-    if own.addresses():
-        with _cluster(own) as client:
-            there = {view.name: view for view in client.fleet().machines}
-    left, done = [place for place in places if place.name not in there], dict[str, Installed]()
-    if left:
-        left = trusted(left, way, accept_new=accept_new)
-        done = _install(own, left, voters, way, settings, extra, as_json=as_json)
+    existing: dict[str, MachineView] = {}
+    if cluster_files.addresses():
+        with _cluster(cluster_files) as client:
+            existing = {view.name: view for view in client.fleet().machines}
+    pending, installed = [target for target in targets if target.name not in existing], dict[str, Installed]()
+    if pending:
+        pending = trusted(pending, ssh_access, accept_new=accept_new)
+        installed = _install(cluster_files, pending, voters, ssh_access, settings, extra, as_json=as_json)
         members = parse_cluster(voters)
-        if (ready := len(places) - len(left) + len(done)) <= len(places) // 2:
+        if (ready := len(targets) - len(pending) + len(installed)) <= len(targets) // 2:
             raise fail(
-                f"{ready} of {len(places)} voters are ready, which is no majority. Mend what they say, and see that"
-                f" they reach each other on ports {members[0].port} and {members[0].raft_port}; then run this command"
-                " again.",
+                f"only {ready} of {len(targets)} voters are ready, which is not a majority. Fix the errors above, check"
+                f" that the voters can reach each other on ports {members[0].port} and {members[0].raft_port}, and"
+                " run this command again.",
                 EXIT_REFUSED,
             )
-        own.keep_addresses(f"https://{member.address}" for member in members)
-    with _cluster(own) as client:
-        record(client, left, done, keep_folder=bool(way.root))
-        if not own.token.exists():
-            _make_token(client, own)
-        silent = {row.node_id for row in client.voters().voters if row.state == "silent"}
-    names = [place.name for place in places]
-    gpu = next(name for number in count(1) if (name := f"gpu-{number}") not in there)
-    users = [*(one.user for one in done.values()), *(there[name].machine.user for name in names if name in there)]
-    options = [("--extra", extra), ("--key-file", str(way.key_file or ""))]
+        cluster_files.keep_addresses(f"https://{member.address}" for member in members)
+    with _cluster(cluster_files) as client:
+        record(client, pending, installed, keep_folder=bool(ssh_access.root))
+        if not cluster_files.token.exists():
+            _make_token(client, cluster_files)
+        unreachable = {row.node_id for row in client.voters().voters if row.state == "silent"}
+    names = [target.name for target in targets]
+    gpu = next(name for number in count(1) if (name := f"gpu-{number}") not in existing)
+    users = [
+        *(result.user for result in installed.values()),
+        *(existing[name].machine.user for name in names if name in existing),
+    ]
+    options = [("--extra", extra), ("--key-file", str(ssh_access.key_file or ""))]
     return Created(
-        page=own.addresses().partition(",")[0],
-        browser_ca=str(own.browser_ca),
-        token_file=str(own.token),
+        page=cluster_files.addresses().partition(",")[0],
+        browser_ca=str(cluster_files.browser_ca),
+        token_file=str(cluster_files.token),
         next=shlex.join(
             [
                 *("ringrift-node", "fleet", "install", f"{gpu}={f'{users[0]}@ADDRESS'.removeprefix('@')}"),
                 *(word for option in options if option[1] for word in option),
             ]
         ),
-        missing=[name for name in names if name not in there and name not in done],
-        down=[name for name in names if name in there and name in silent],
+        missing=[name for name in names if name not in existing and name not in installed],
+        down=[name for name in names if name in existing and name in unreachable],
     )
 
 
 @contextmanager
-def _cluster(own: OwnCluster) -> Iterator[Client]:
-    """The cluster that runs, asked with the root token until the operator has one."""
-    with CliCall(own.addresses(), token_file=None if own.token.exists() else own.root_token).connect() as client:
+def _cluster(cluster_files: OwnCluster) -> Iterator[Client]:
+    """Connect to the running cluster, using the root token until the operator has a personal token."""
+    with CliCall(
+        cluster_files.addresses(), token_file=None if cluster_files.token.exists() else cluster_files.root_token
+    ).connect() as client:
         try:
             yield client
         except Unreachable as error:
             raise fail(
-                f"this machine does not reach the voters: {error}; see that they run, and that their ports are open for"
-                " it, then run this command again.",
+                f"cannot reach the voters: {error}; check that they are running and that their ports are open to this"
+                " machine, then run this command again.",
                 EXIT_UNAVAILABLE,
             ) from error
 
 
 def _install(
-    own: OwnCluster,
+    cluster_files: OwnCluster,
     left: list[NamedMachine],
     voters: tuple[str, ...],
-    way: Access,
+    ssh_access: Access,
     settings: Mapping[str, Any],
     extra: str,
     *,
     as_json: bool,
 ) -> dict[str, Installed]:
-    """Install voters; returns those that are ready. The first is started when all can be."""
-    begun = own.voters.exists()
-    if not begun:
-        _make_files(own, voters)
+    """Install voters and return those that are ready. A new cluster starts only if every installation succeeds."""
+    is_resuming = cluster_files.voters.exists()
+    if not is_resuming:
+        _make_files(cluster_files, voters)
     wheel = wheel_of("")
-    orders = {place.name: Order(wheel, voters, extra, settings, _files(own, place.name), founds=True) for place in left}
-    able = asyncio.run(install_all(left, orders, way, len(left), no_token, as_json=as_json, start=False))
-    if len(able) < len(left) and not begun:
-        missing = ", ".join(place.name for place in left if place.name not in able)
-        raise fail(f"nothing was started; mend what is said of {missing}, and run this command again.", EXIT_REFUSED)
-    write_files((own.voters, "\n".join(voters).encode(), 0o600))
-    left = [place for place in left if place.name in able]
-    return asyncio.run(install_all(left, orders, way, len(orders), no_token, as_json=as_json))
+    orders = {
+        target.name: Order(wheel, voters, extra, settings, _files(cluster_files, target.name), founds=True)
+        for target in left
+    }
+    prepared = asyncio.run(install_all(left, orders, ssh_access, len(left), no_token, as_json=as_json, start=False))
+    if len(prepared) < len(left) and not is_resuming:
+        missing = ", ".join(target.name for target in left if target.name not in prepared)
+        raise fail(
+            f"installation failed on {missing}, so no nodes were started. Fix the errors above and run this command"
+            " again.",
+            EXIT_REFUSED,
+        )
+    write_files((cluster_files.voters, "\n".join(voters).encode(), 0o600))
+    left = [target for target in left if target.name in prepared]
+    return asyncio.run(install_all(left, orders, ssh_access, len(orders), no_token, as_json=as_json))
 
 
-def _make_token(client: Client, own: OwnCluster) -> None:
-    """The operator's own token, which can be revoked, and names in events who did something."""
-    draft = own.folder / "token.new"
+def _make_token(client: Client, cluster_files: OwnCluster) -> None:
+    """Create the operator's personal token, which can be revoked and identifies the operator in events."""
+    draft = cluster_files.folder / "token.new"
     draft.unlink(missing_ok=True)
     user = re.sub(r"[^A-Za-z0-9]+", "-", getpass.getuser()).strip("-")
     create_into(client, NewToken(name=f"admin-{user}-{secrets.token_hex(2)}", scope=Scope.ADMIN), draft)
-    draft.rename(own.token)
+    draft.rename(cluster_files.token)
 
 
-def _make_files(own: OwnCluster, voters: tuple[str, ...]) -> None:
-    """The authority, a certificate for each voter, and the root token."""
-    own.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not own.ca.exists():
-        make_authority_files(own.certs, AUTHORITY, AUTHORITY_DAYS)
-    if not own.root_token.exists():
-        write_files((own.root_token, fresh_secret().encode(), 0o600))
+def _make_files(cluster_files: OwnCluster, voters: tuple[str, ...]) -> None:
+    """Create the CA, a certificate for each voter, and the root token."""
+    cluster_files.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    if not cluster_files.ca.exists():
+        make_authority_files(cluster_files.certs, AUTHORITY, AUTHORITY_DAYS)
+    if not cluster_files.root_token.exists():
+        write_files((cluster_files.root_token, fresh_secret().encode(), 0o600))
     members = parse_cluster(voters)
     for member in members:
-        issue_files(own.certs, member.id, True, (member.host,), VOTER_DAYS)
+        issue_files(cluster_files.certs, member.id, True, (member.host,), VOTER_DAYS)
     hosts = [member.host for member in members]
-    trusted_by_browsers = for_browsers(read_pair(own.certs, "ca"), hosts, dt.datetime.now(dt.UTC))
-    write_files((own.browser_ca, trusted_by_browsers, 0o644))
+    trusted_by_browsers = for_browsers(read_pair(cluster_files.certs, "ca"), hosts, dt.datetime.now(dt.UTC))
+    write_files((cluster_files.browser_ca, trusted_by_browsers, 0o644))
 
 
-def _files(own: OwnCluster, node: str) -> dict[str, bytes]:
-    """The files that the settings of a voter name."""
-    cert, key = files_of(own.certs, node)
-    paths = {"auth_token_file": own.root_token, "tls_ca": own.ca, "tls_cert": cert, "tls_key": key}
+def _files(cluster_files: OwnCluster, node: str) -> dict[str, bytes]:
+    """Read the token and TLS files that a voter needs, keyed by setting name."""
+    cert, key = files_of(cluster_files.certs, node)
+    paths = {"auth_token_file": cluster_files.root_token, "tls_ca": cluster_files.ca, "tls_cert": cert, "tls_key": key}
     return {name: path.read_bytes() for name, path in paths.items()}
 
 
 def created_lines(value: Created) -> Iterator[str]:
     yield ""
-    yield f"The cluster runs{' without ' if value.missing else ''}{', '.join(value.missing)}."
+    yield f"The cluster is running{' without ' if value.missing else ''}{', '.join(value.missing)}."
     yield ""
-    yield f"Page:   {value.page}"
-    yield f"Token:  {_below_home(value.token_file)}  (the page asks for what is in it)"
-    yield f"Trust:  import {_below_home(value.browser_ca)} into the browser, as an authority"
-    yield "        (it can vouch for these voters alone)"
-    yield f"Next:   {value.next}"
-    if elsewhere := why_elsewhere():
-        yield f"! {elsewhere}"
+    yield f"Dashboard: {value.page}"
+    yield f"Token:     {_below_home(value.token_file)}  (enter its contents in the dashboard)"
+    yield f"Trust:     import {_below_home(value.browser_ca)} into your browser as a certificate authority"
+    yield "           (it is valid only for these voters)"
+    yield f"Next:      {value.next}"
+    if warning := why_elsewhere():
+        yield f"! {warning}"
     if value.missing:
         yield ""
-        yield f"{', '.join(value.missing)}: mend what is said above, and run this command again"
+        yield f"{', '.join(value.missing)}: fix the errors above and run this command again"
     for name in value.down:
-        yield f"{name} is down: `ringrift-node fleet update --restart --only {name}` starts it"
+        yield f"{name} is down; start it with `ringrift-node fleet update --restart --only {name}`"
 
 
 def _below_home(path: str) -> str:
-    """A path as a shell takes it, and short."""
+    """Abbreviate the home directory in a path to `~`."""
     home = f"{Path.home()}/"
     return f"~/{path.removeprefix(home)}" if path.startswith(home) else path

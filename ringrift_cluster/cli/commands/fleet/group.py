@@ -30,28 +30,33 @@ from statemachine.nodes.rentals import STEM, left_alone, may_be_ours
 from statemachine.settings import Autoscaling, Machine, Rentals, Rented
 from statemachine.settings import codec as settings_codec
 
-app = Group(help="Machines: make a cluster of them, add and update them.")
+app = Group(help="Create a cluster over SSH; add and update machines.")
 
-Parallel = Annotated[int, Option("--max-parallel", help="Machines at a time.", min=1, max=100)]
-KeyFile = Annotated[Path | None, Option(help="Private key; else the machine's own, the SSH agent's, or ~/.ssh/id_*.")]
+Parallel = Annotated[
+    int, Option("--max-parallel", help="Maximum number of machines to process at once.", min=1, max=100)
+]
+KeyFile = Annotated[
+    Path | None, Option(help="SSH private key. Default: the machine's configured key, the SSH agent, or ~/.ssh/id_*.")
+]
 SettingFiles = Annotated[
-    list[str] | None, Option("--file", help="A setting with a file of this machine: NAME=PATH; {name} is the node.")
+    list[str] | None,
+    Option("--file", help="Upload a local file for a node setting, as NAME=PATH. {name} expands to the node ID."),
 ]
 AcceptNew = Annotated[
-    bool, Option("--accept-new", help="Trust the host keys of machines that have none yet; else you are asked.")
+    bool, Option("--accept-new", help="Trust the SSH host keys of unknown machines without prompting.")
 ]
 Folder = Annotated[
     str,
-    Option("--dir", help="The directory on the machines for their nodes; else where each is, or ~/.ringrift-node."),
+    Option("--dir", help="Installation directory on the machines. Default: the current one, or ~/.ringrift-node."),
 ]
-Python = Annotated[str, Option(help="Python 3.11 or newer on the machines; else the first that is found.")]
-Extra = Annotated[str, Option(help="Parts of the package, such as workloads (torch) or s3.")]
-Names = Annotated[list[str] | None, Option(help="A machine; may be repeated.")]
-DryRun = Annotated[bool, Option("--dry-run", help="Show what would be done, and do nothing.")]
+Python = Annotated[str, Option(help="Python interpreter (3.11 or newer) on the machines. Default: the first found.")]
+Extra = Annotated[str, Option(help="Package extras to install, such as workloads (torch) or s3.")]
+Names = Annotated[list[str] | None, Option(help="A machine name. May be repeated.")]
+DryRun = Annotated[bool, Option("--dry-run", help="Show the planned changes without making them.")]
 
 
 class Ignored(msgspec.Struct, frozen=True):
-    """A field of the file without a meaning here."""
+    """A hosts file field that the import ignores."""
 
     field: str
     hosts: int
@@ -59,52 +64,54 @@ class Ignored(msgspec.Struct, frozen=True):
 
 
 class Imported(msgspec.Struct, frozen=True):
-    """What a file of hosts says, and what it changed."""
+    """The contents of an imported hosts file, and the resulting changes."""
 
     hosts: int
     understood: dict[str, int]
     ignored: list[Ignored]
     remarks: list[str]
     changes: list[ChangedMachine]
-    #: changes that the cluster refused, in sentences
+    #: An error message for each change that the cluster rejected.
     refused: list[str]
     dry_run: bool
 
 
 @app.command("import")
 def import_(
-    call: CliCall, file: Annotated[Path, Argument(help="distributed_hosts.yaml")], dry_run: DryRun = False
+    call: CliCall,
+    file: Annotated[Path, Argument(help="A hosts file, such as distributed_hosts.yaml.")],
+    dry_run: DryRun = False,
 ) -> None:
-    """Keep the machines of a hosts file in the log. Imported again, it changes what is different."""
+    """Import machines from a hosts file into the inventory. Importing again applies only the differences."""
     from ringrift_cluster.fleet import hosts_file, inventory
 
     try:
-        found = hosts_file.read(file.expanduser().read_bytes(), file.name)
+        parsed = hosts_file.read(file.expanduser().read_bytes(), file.name)
     except (OSError, text_files.BadText, hosts_file.BadHosts) as error:
         raise fail(f"{file} cannot be imported: {file_error(error)}", EXIT_USAGE) from error
-    known = {view.name: view for view in call.client.fleet().machines}
+    existing = {view.name: view for view in call.client.fleet().machines}
     level = max(call.client.feature_level().level, 2)
-    machines = {name: inventory.known_at(machine, level) for name, machine in found.machines.items()}
-    changes = inventory.difference(known, machines, file.name)
-    # What the log has of a host that cannot be read stays.
-    changes = [one for one in changes if one.change.name not in found.unreadable]
-    refused = [] if dry_run else change(call.client, [one.change for one in changes])
-    ignored = [Ignored(name, count, why) for name, (count, why) in found.ignored.items()]
-    remarks = [*found.remarks, *found.unreadable.values()]
-    if machines != found.machines:
-        remarks.append(f"feature level {level} has no prices and no hosts to go through; import it again at level 3")
+    machines = {name: inventory.known_at(machine, level) for name, machine in parsed.machines.items()}
+    changes = inventory.difference(existing, machines, file.name)
+    # If a host's entry cannot be parsed, keep its existing inventory record.
+    changes = [entry for entry in changes if entry.change.name not in parsed.unreadable]
+    refused = [] if dry_run else change(call.client, [entry.change for entry in changes])
+    ignored = [Ignored(name, count, reason) for name, (count, reason) in parsed.ignored.items()]
+    remarks = [*parsed.remarks, *parsed.unreadable.values()]
+    if machines != parsed.machines:
+        remarks.append(f"feature level {level} does not support prices or jump hosts; import the file again at level 3")
     call.emit(
-        Imported(len(found.machines), found.understood, ignored, remarks, changes, refused, dry_run),
+        Imported(len(parsed.machines), parsed.understood, ignored, remarks, changes, refused, dry_run),
         _imported_lines,
     )
-    if refused or found.unreadable:
+    if refused or parsed.unreadable:
         raise Exit(EXIT_REFUSED)
 
 
 def change(client: Client, changes: list[MachineChange]) -> list[str]:
-    """Change machines; returns a sentence for each that was refused."""
-    settled = client.change_machines(changes, by="cli") if changes else []
-    return [f"{one.name}: {done.detail}" for one, done in zip(changes, settled, strict=True) if done.code]
+    """Apply inventory changes, and return an error message for each rejected change."""
+    results = client.change_machines(changes, by="cli") if changes else []
+    return [f"{request.name}: {result.detail}" for request, result in zip(changes, results, strict=True) if result.code]
 
 
 def _changed_fields(row: ChangedMachine) -> str:
@@ -114,24 +121,24 @@ def _changed_fields(row: ChangedMachine) -> str:
 def _imported_lines(value: Imported) -> Iterable[Printable]:
     yield many(value.hosts, "host")
     yield Table(
-        ["field", "hosts", "here"],
+        ["field", "hosts", "result"],
         [
             *([name, count, "understood"] for name, count in value.understood.items()),
-            *([one.field, one.hosts, f"ignored: {one.reason}"] for one in value.ignored),
+            *([ignored.field, ignored.hosts, f"ignored: {ignored.reason}"] for ignored in value.ignored),
         ],
     )
     yield from value.remarks
     if value.changes:
         yield ""
         yield Table.of(value.changes, "machine=change.name change=kind what", {"what": _changed_fields})
-    yield from (f"! {sentence}" for sentence in value.refused)
-    done = len(value.changes) - len(value.refused)
-    yield f"{many(done, 'machine')} {'would be changed' if value.dry_run else 'changed in the log'}"
+    yield from (f"! {message}" for message in value.refused)
+    applied = len(value.changes) - len(value.refused)
+    yield f"{many(applied, 'machine')} {'would be changed' if value.dry_run else 'changed in the inventory'}"
 
 
 @app.command("list")
 def list_(call: CliCall) -> None:
-    """Show machines, and whether their nodes are up. Names nodes that stand for no machine too."""
+    """List machines and the status of their nodes. Also lists nodes that have no machine in the inventory."""
     call.emit(call.client.fleet(), _fleet_lines)
 
 
@@ -147,31 +154,35 @@ def _fleet_lines(value: Fleet) -> Iterable[Printable]:
     )
     if machines := value.unknown_machines:
         yield (
-            f"{len(machines)} rented machines are not in the log, and cost money: {', '.join(machines)}; "
-            f"`ringrift-node fleet terminate {machines[0]}` ends one, if no other cluster uses it"
+            f"{many(len(machines), 'billed cloud machine')} missing from the inventory: {', '.join(machines)}; "
+            f"if no other cluster uses {machines[0]}, run `ringrift-node fleet terminate {machines[0]}`"
         )
     if value.unknown:
-        yield f"{len(value.unknown)} nodes that no machine is known for: {', '.join(value.unknown)}"
+        yield f"{many(len(value.unknown), 'node')} without a machine in the inventory: {', '.join(value.unknown)}"
     if missing := [row.name for row in value.machines if row.state == "no node"]:
-        yield f"`ringrift-node fleet install {missing[0]}` installs a node where there is none"
+        yield f"to install a missing node, run `ringrift-node fleet install {missing[0]}`"
     up = sum(row.state.startswith("up") for row in value.machines)
     drained = sum(row.state == "up, drained" for row in value.machines)
-    yield f"{up} up of {len(value.machines)} machines" + (f", {drained} of them drained" if drained else "")
+    yield f"{up} of {many(len(value.machines), 'machine')} up" + (f", {drained} of them drained" if drained else "")
 
 
 @app.command("create")
 def create(
     hosts: Annotated[
         list[str],
-        Argument(help="A voter: [NAME=][USER@]ADDRESS[:PORT] as `ssh` takes it. Name three or five, or one to try it."),
+        Argument(help="SSH targets of the voters, as [NAME=][USER@]ADDRESS[:PORT]. Use 3 or 5, or 1 for a trial."),
     ],
     known: Annotated[
-        Path | None, Option("--hosts", help="A hosts file, for voters that are named without one.")
+        Path | None, Option("--hosts", help="Hosts file in which to look up voters that are given only by name.")
     ] = None,
     cluster: Annotated[
-        str, Option(help="NAME=ADDRESS:PORT of each voter, where they reach each other elsewhere than you them.")
+        str,
+        Option(
+            help="Addresses that the voters use to reach each other, as NAME=ADDRESS:PORT,... Set this if they differ"
+            " from the SSH addresses."
+        ),
     ] = "",
-    set_: Annotated[list[str] | None, Option("--set", help="A setting of each voter: NAME=VALUE.")] = None,
+    set_: Annotated[list[str] | None, Option("--set", help="Node setting for every voter, as NAME=VALUE.")] = None,
     extra: Extra = "",
     folder: Folder = "",
     python: Python = "",
@@ -179,10 +190,10 @@ def create(
     accept_new: AcceptNew = False,
     as_json: Json = False,
 ) -> None:
-    """Make a cluster on machines that have none.
+    """Create a new cluster over SSH.
 
-    Installs voters over SSH, with certificates, tokens and services. It may be repeated: it does what is missing, and
-    never replaces a cluster.
+    Installs the voters with their certificates, tokens and services. The command is safe to repeat: it performs only
+    the missing steps and never replaces an existing cluster.
     """
     from ringrift_cluster.cli.commands.fleet.create import create_cluster
     from ringrift_cluster.cli.commands.fleet.install import access
@@ -203,12 +214,14 @@ def create(
 def install(
     call: CliCall,
     hosts: Annotated[
-        list[str], Argument(help="A machine that the log knows, or [NAME=][USER@]ADDRESS[:PORT] as `ssh` takes it.")
+        list[str], Argument(help="Machine names from the inventory, or SSH targets as [NAME=][USER@]ADDRESS[:PORT].")
     ],
-    to: Annotated[str, Option(help="A wheel, or a commit of this checkout; else the code of this command.")] = "",
+    to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
     extra: Extra = "",
-    cluster: Annotated[str, Option(help="The voters, for a cluster that does not run yet; else those that vote.")] = "",
-    set_: Annotated[list[str] | None, Option("--set", help="A setting of the node: NAME=VALUE.")] = None,
+    cluster: Annotated[
+        str, Option(help="Voters of a cluster that is not running yet. Default: the current voters.")
+    ] = "",
+    set_: Annotated[list[str] | None, Option("--set", help="Node setting, as NAME=VALUE.")] = None,
     file: SettingFiles = None,
     max_parallel: Parallel = 10,
     folder: Folder = "",
@@ -216,9 +229,9 @@ def install(
     key_file: KeyFile = None,
     accept_new: AcceptNew = False,
 ) -> None:
-    """Install nodes over SSH. Starts them and waits until they are ready; it may be repeated.
+    """Install and start nodes over SSH. Waits until the nodes are ready. The command is safe to repeat.
 
-    Exit code 0: all are ready. 1: some are not.
+    The exit code is 0 if all nodes are ready, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.fleet.install import access, install_nodes
 
@@ -239,9 +252,9 @@ def install(
 @app.command("update")
 def update(
     call: CliCall,
-    to: Annotated[str, Option(help="A wheel, or a commit of this checkout; else the code of this command.")] = "",
+    to: Annotated[str, Option(help="Wheel file or Git commit to install. Default: the code of this CLI.")] = "",
     restart: Annotated[
-        bool, Option("--restart", help="Restart nodes into it; else it waits for their next restart.")
+        bool, Option("--restart", help="Restart nodes now. Otherwise, the release takes effect at their next restart.")
     ] = False,
     dry_run: DryRun = False,
     max_parallel: Parallel = 10,
@@ -252,12 +265,12 @@ def update(
     python: Python = "",
     key_file: KeyFile = None,
     accept_new: AcceptNew = False,
-    ready_s: Annotated[float, Option(help="How long a node may take until it is ready.", min=1)] = 120.0,
+    ready_s: Annotated[float, Option(help="Seconds to wait for each node to become ready.", min=1)] = 120.0,
 ) -> None:
-    """Bring a release to all nodes. Followers get it in parallel, then voters one at a time; jobs go on.
+    """Deploy a release to all nodes. Followers are updated in parallel, then voters one at a time. Jobs keep running.
 
-    Where the release does not work, the node goes back to its last one. Exit code 0: every machine has it that was not
-    left out. 1: some do not.
+    If the release fails on a node, that node rolls back to its previous release. The exit code is 0 if every machine
+    that was not skipped has the release, and 1 otherwise.
     """
     from ringrift_cluster.cli.commands.fleet.install import access
     from ringrift_cluster.cli.commands.fleet.update import update_nodes
@@ -280,68 +293,77 @@ def update(
 @app.command("scaling")
 def scaling(
     call: CliCall,
-    retry: Annotated[str, Option(help="Rent this type again, although no node joined from its last machines.")] = "",
+    retry: Annotated[
+        str, Option(help="Re-enable a machine type that was suspended because its nodes failed to join.")
+    ] = "",
 ) -> None:
-    """Show what autoscaling would do now, and why."""
+    """Show the autoscaler's current decision and its reason."""
     if retry:
         _retry(call.client, retry)
     call.emit(call.client.scaling(), _scaling_lines)
 
 
-def _retry(client: Client, kind: str) -> None:
-    """Forget the failures of a type; exits with a sentence when it has none."""
-    row = client.setting("rentals")
-    rentals = msgspec.json.decode(bytes(row.value), type=Rentals)
-    if kind not in left_alone(rentals):
-        known = ", ".join(left_alone(rentals)) or "none"
-        raise fail(f"{kind!r} is no type that is left alone; those are: {known}", EXIT_NOT_FOUND)
-    failures = {name: count for name, count in rentals.failures.items() if name != kind}
+def _retry(client: Client, machine_type: str) -> None:
+    """Clear the failure count of a machine type. Exit with an error if the type is not suspended."""
+    setting = client.setting("rentals")
+    rentals = msgspec.json.decode(bytes(setting.value), type=Rentals)
+    if machine_type not in left_alone(rentals):
+        suspended = ", ".join(left_alone(rentals)) or "none"
+        raise fail(f"machine type {machine_type!r} is not suspended; suspended types: {suspended}", EXIT_NOT_FOUND)
+    failures = {name: count for name, count in rentals.failures.items() if name != machine_type}
     value = msgspec.Raw(settings_codec.encode(replace(rentals, failures=failures)).encode())
-    client.change_setting("rentals", value, expected_version=row.version, by="cli")
+    client.change_setting("rentals", value, expected_version=setting.version, by="cli")
 
 
 def _scaling_lines(value: Recommendations) -> Iterable[Printable]:
-    yield f"{value.nodes} nodes take work, {value.coming} machines are on their way, {value.waiting} items wait"
+    yield f"schedulable nodes: {value.nodes}, machines starting: {value.coming}, pending items: {value.waiting}"
     if value.cents_in_30_days:
         yield (
-            f"rented machines cost {value.cents_an_hour} cents an hour, {value.cents_in_24_hours} in the last 24 hours "
+            f"cloud machines cost {value.cents_an_hour} cents per hour, {value.cents_in_24_hours} in the last 24 hours "
             f"and {value.cents_in_30_days} in the last 30 days"
         )
     yield value.does or value.because
 
 
 @app.command("terminate")
-def terminate(call: CliCall, machine: Annotated[str, Argument(help="The machine.")], reason: Reason = "") -> None:
-    """Have autoscaling end a machine. It may also be one that it did not rent, or that only the provider knows.
+def terminate(call: CliCall, machine: Annotated[str, Argument(help="The machine name.")], reason: Reason = "") -> None:
+    """Terminate a cloud machine through the autoscaler.
 
-    Its node gets no new work; it ends when no job and no file is left that is nowhere else.
+    The node is drained first. The machine is terminated after its jobs have finished and its files have been copied to
+    other nodes. This also works for machines that the autoscaler did not launch, or that only the provider knows about.
     """
     view = _known(call.client, machine, unless_rented=True)
     rented = view.machine.rented or Rented(type=view.machine.provider)
-    told = replace(view.machine, rented=replace(rented, ending=reason or "an operator gave it back"))
-    if refused := change(call.client, [MachineChange(machine, told, view.version)]):
+    updated = replace(view.machine, rented=replace(rented, ending=reason or "an operator gave it back"))
+    if refused := change(call.client, [MachineChange(machine, updated, view.version)]):
         raise fail(refused[0], EXIT_REFUSED)
     policy = msgspec.json.decode(bytes(call.client.setting("autoscaling").value), type=Autoscaling)
-    acts = policy.enabled and policy.provider and not policy.dry_run
-    when = "once it is empty" if acts else "once autoscaling is turned on"
-    call.emit({"ending": machine}, lambda _: [f"{machine} ends {when}"])
+    is_active = policy.enabled and policy.provider and not policy.dry_run
+    when = "once it is drained" if is_active else "once autoscaling is enabled"
+    call.emit({"ending": machine}, lambda _: [f"{machine} will be terminated {when}"])
 
 
 def _known(client: Client, machine: str, *, unless_rented: bool = False) -> MachineView:
-    """Exits with a sentence when there is no such machine, or none that the provider may have for this cluster."""
+    """Look up a machine in the inventory, and exit with an error if it is unknown.
+
+    With `unless_rented`, also accept a name that the autoscaler of this cluster may have generated.
+    """
     for view in client.fleet().machines:
         if view.name == machine:
             return view
     if unless_rented and machine.startswith(STEM):
         if may_be_ours(machine, client.status().cluster_id):
             return MachineView(machine, Machine(), 0, "", "", "", False)
-        raise fail(f"{machine} belongs to another cluster by its name; end it there, or at the provider", EXIT_REFUSED)
-    raise fail(f"no machine {machine!r} is known; see `ringrift-node fleet list`.", EXIT_NOT_FOUND)
+        raise fail(
+            f"the name {machine} belongs to another cluster; terminate the machine there or at the provider",
+            EXIT_REFUSED,
+        )
+    raise fail(f"unknown machine {machine!r}; see `ringrift-node fleet list`.", EXIT_NOT_FOUND)
 
 
 @app.command("remove")
-def remove(call: CliCall, machine: Annotated[str, Argument(help="The machine.")]) -> None:
-    """Remove a machine from the log. Its node is not touched."""
+def remove(call: CliCall, machine: Annotated[str, Argument(help="The machine name.")]) -> None:
+    """Remove a machine from the inventory. Its node is not affected."""
     if refused := change(call.client, [MachineChange(machine, None, _known(call.client, machine).version)]):
         raise fail(refused[0], EXIT_REFUSED)
-    call.emit({"removed": machine}, lambda _: [f"{machine} is no machine of the fleet any more"])
+    call.emit({"removed": machine}, lambda _: [f"{machine} was removed from the inventory"])

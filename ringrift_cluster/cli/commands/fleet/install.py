@@ -1,4 +1,4 @@
-"""The command `fleet install`: brings nodes onto machines over SSH, and what `fleet update` shares with it."""
+"""The `fleet install` command, which installs nodes over SSH, and the helpers that it shares with `fleet update`."""
 
 from __future__ import annotations
 
@@ -40,90 +40,91 @@ from statemachine.types import Scope
 
 T = TypeVar("T")
 
-#: a join token is for one node and this long
+#: Lifetime of a single-use join token.
 JOIN_S = 3600.0
-#: how long the cluster may be without an answer during an update
+#: How long to retry requests to an unresponsive cluster during an update.
 CONTACT_S = 60.0
-#: how long the log may refuse a new machine
+#: How long to retry adding a new machine to the inventory.
 RECORD_S = 15.0
-#: settings that every node gets from `install`
+#: Settings that `install` writes for every node.
 OF_INSTALL = ("node_id", "cluster", "data_dir")
 KNOWN_HOSTS, SSH_CONFIG = Path("~/.ssh/known_hosts"), Path("~/.ssh/config")
 
 
 def access(folder: str, python: str, key_file: Path | None) -> Access:
-    """Exits with a sentence when the known hosts cannot be read."""
+    """Build the SSH access options. Exit with an error if known_hosts cannot be read."""
     from executors.drivers.ssh import known_hosts
 
     path = KNOWN_HOSTS.expanduser()
-    known = path if path.exists() else None
+    known_hosts_path = path if path.exists() else None
     try:
-        for sentence in known_hosts.complaints(known):
-            click.echo(f"ringrift-node: {sentence}", err=True)
+        for warning in known_hosts.complaints(known_hosts_path):
+            click.echo(f"ringrift-node: {warning}", err=True)
     except OSError as error:
         raise fail(f"{path} cannot be read ({error.strerror}).", EXIT_USAGE) from error
-    return Access(folder, python, key_file, known, SSH_CONFIG.expanduser())
+    return Access(folder, python, key_file, known_hosts_path, SSH_CONFIG.expanduser())
 
 
-def with_host_keys(machines: Mapping[str, Machine], way: Access, *, accept_new: bool) -> dict[str, Machine]:
-    """The machines, each with the host key that it shows where none is known and the operator takes it.
+def with_host_keys(machines: Mapping[str, Machine], ssh_access: Access, *, accept_new: bool) -> dict[str, Machine]:
+    """Return the machines, adding the host keys of unknown machines if the operator trusts those keys.
 
-    In a terminal the operator is asked, unless that was said before.
+    In a terminal, the operator is prompted unless `accept_new` is set.
     """
     if not (accept_new or sys.stdin.isatty()):
         return dict(machines)
 
     async def ask() -> list[str]:
-        return await asyncio.gather(*(new_host_key(machine, way) for machine in machines.values()))
+        return await asyncio.gather(*(new_host_key(machine, ssh_access) for machine in machines.values()))
 
-    found = {name: key for name, key in zip(machines, asyncio.run(ask()), strict=True) if key}
-    for name, key in found.items():
-        print_text(f"{name}: {machines[name].address} shows the new host key {fingerprint(key)}", err=True)
-    if found and not accept_new and not click.confirm("Do you trust these keys?", err=True):
+    new_keys = {name: key for name, key in zip(machines, asyncio.run(ask()), strict=True) if key}
+    for name, key in new_keys.items():
+        print_text(f"{name}: {machines[name].address} presents the unknown host key {fingerprint(key)}", err=True)
+    if new_keys and not accept_new and not click.confirm("Do you trust these keys?", err=True):
         return dict(machines)
     return {
-        name: structs.replace(machine, host_key=found.get(name, machine.host_key)) for name, machine in machines.items()
+        name: structs.replace(machine, host_key=new_keys.get(name, machine.host_key))
+        for name, machine in machines.items()
     }
 
 
 def fingerprint(key: str) -> str:
-    """A public key as `ssh` and providers show it."""
+    """Return a public key's algorithm and fingerprint, as `ssh` and cloud providers display them."""
     import asyncssh
 
-    found = asyncssh.import_public_key(key)
-    return f"{found.get_algorithm()} {found.get_fingerprint()}"
+    public_key = asyncssh.import_public_key(key)
+    return f"{public_key.get_algorithm()} {public_key.get_fingerprint()}"
 
 
-def wheel_of(what: str) -> Wheel:
-    """Exits with a sentence when there is none."""
+def wheel_of(source: str) -> Wheel:
+    """Return the wheel for a --to value. Exit with an error if none is available."""
     try:
-        return find(what)
+        return find(source)
     except NoWheel as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
 
 
 class ClusterRequests:
-    """Requests to the cluster from coroutines, one at a time."""
+    """Sends requests to the cluster from coroutines, one request at a time."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._lock = asyncio.Lock()
 
-    async def ask(self, question: Callable[[Client], T]) -> T:
-        """Raises MachineFailed when there is no answer for a minute."""
+    async def ask(self, request: Callable[[Client], T]) -> T:
+        """Send a request, retrying on errors. Raises MachineFailed if it still fails after `CONTACT_S`."""
         deadline = time.monotonic() + CONTACT_S
         while True:
             try:
                 async with self._lock:
-                    return await asyncio.to_thread(question, self._client)
+                    return await asyncio.to_thread(request, self._client)
             except ClientError as error:
                 if time.monotonic() > deadline:
-                    raise MachineFailed(f"the cluster does not answer: {error}") from error
+                    raise MachineFailed(f"the cluster is not responding: {error}") from error
                 await asyncio.sleep(0.25)
 
     async def voter_states(self) -> Mapping[str, str]:
-        found = await self.ask(lambda client: client.voters())
-        return {row.node_id: row.state for row in found.voters}
+        response = await self.ask(lambda client: client.voters())
+        return {row.node_id: row.state for row in response.voters}
 
     async def release_of(self, node: str) -> str:
         peers = (await self.ask(lambda client: client.peers())).peers
@@ -133,36 +134,40 @@ class ClusterRequests:
 
     async def join_token(self, node: str) -> str:
         name = f"install-{node}-{secrets.token_hex(4)}"
-        wanted = NewToken(name=name, scope=Scope.JOIN, uses=1, expires_seconds=JOIN_S)
-        return (await self.ask(lambda client: client.token_create(wanted))).secret
+        request = NewToken(name=name, scope=Scope.JOIN, uses=1, expires_seconds=JOIN_S)
+        return (await self.ask(lambda client: client.token_create(request))).secret
 
 
 @dataclass(frozen=True)
 class NamedMachine:
-    """A machine that was named on the command line."""
+    """A machine specified on the command line."""
 
     name: str
     machine: Machine
-    #: of the machine in the log; 0: it is not there yet
+    #: Version of the machine's inventory record, or 0 if it has no record yet.
     version: int = 0
 
 
 def place_of(text: str, fleet: Fleet) -> NamedMachine:
-    """Read NAME, or [NAME=] and [USER@]ADDRESS[:PORT] or an `ssh` command. Raises ValueError with a sentence."""
+    """Parse a machine argument. Raises ValueError if it is invalid.
+
+    The argument is a name from the inventory, or an optional NAME= followed by [USER@]ADDRESS[:PORT] or an `ssh`
+    command.
+    """
     from executors.drivers.ssh.address import read_login
 
-    known = {view.name: view for view in fleet.machines}
-    if text in known:
-        return NamedMachine(text, known[text].machine, known[text].version)
-    given = re.fullmatch(r"(?:([^\s=]+)=)?(.*)", text, re.DOTALL)
-    name, place = given.groups() if given else ("", text)
-    if not name and not re.search(r"[@\s]", place):
-        raise ValueError(f"no machine {text!r} is known; write NAME=USER@ADDRESS, or import the hosts file")
-    login = read_login(place)
+    inventory = {view.name: view for view in fleet.machines}
+    if text in inventory:
+        return NamedMachine(text, inventory[text].machine, inventory[text].version)
+    match = re.fullmatch(r"(?:([^\s=]+)=)?(.*)", text, re.DOTALL)
+    name, target = match.groups() if match else ("", text)
+    if not name and not re.search(r"[@\s]", target):
+        raise ValueError(f"unknown machine {text!r}; use NAME=USER@ADDRESS, or import a hosts file")
+    login = read_login(target)
     name = name or re.sub(r"[^A-Za-z0-9._-]+", "-", login.address).strip("-")
     if not NODE_ID.match(name):
-        raise ValueError(f"{name!r} can be no node's name; it takes letters, digits and ._:@/+-")
-    old = known.get(name)
+        raise ValueError(f"invalid node ID {name!r}: use only letters, digits and ._:@/+-")
+    old = inventory.get(name)
     machine = structs.replace(
         old.machine if old else Machine(),
         address=login.address,
@@ -175,37 +180,39 @@ def place_of(text: str, fleet: Fleet) -> NamedMachine:
 
 
 def cluster_of(client: Client) -> tuple[str, ...]:
-    """The voters as `--cluster` takes them."""
+    """Return the current voters in the format of `--cluster`."""
     return tuple(cluster_entry(row.node_id, row.address, row.raft_address) for row in client.voters().voters)
 
 
-def node_settings(given: list[str], *, known: bool) -> dict[str, Any]:
-    """Settings of a node: a value is JSON where it is some, else text, and null takes the setting out.
+def node_settings(assignments: list[str], *, known: bool) -> dict[str, Any]:
+    """Parse --set arguments. Values are decoded as JSON if possible, and null removes a setting.
 
-    `known`: the node has the settings of this release. Raises ValueError and SettingsError with a sentence.
+    If `known` is true, the node runs this release, so the settings are validated. Raises ValueError or SettingsError.
     """
-    found: dict[str, Any] = {}
-    for name, text in (name_and_value(one, "--set") for one in given):
+    values: dict[str, Any] = {}
+    for name, text in (name_and_value(assignment, "--set") for assignment in assignments):
         try:
-            found[name] = msgspec.json.decode(text)
+            values[name] = msgspec.json.decode(text)
         except (msgspec.DecodeError, RecursionError):
-            found[name] = text
-        if found[name] is None and name in OF_INSTALL:
-            raise ValueError(f"--set {name}=null: no node is without it")
-        if found[name] is not None:
-            toml(found[name])
+            values[name] = text
+        if values[name] is None and name in OF_INSTALL:
+            raise ValueError(f"--set {name}=null: this setting is required and cannot be removed")
+        if values[name] is not None:
+            toml(values[name])
         if known:
             _check_name("--set", name)
     if known:
-        load(found)
-    return found
+        load(values)
+    return values
 
 
 def _check_name(option: str, name: str) -> None:
-    """Raises ValueError for what is no setting of a node."""
+    """Raise ValueError if `name` is not a node setting."""
     if name not in Settings.model_fields:
-        near = similar(name, Settings.model_fields, 1)
-        raise ValueError(f"{option} {name}: no setting is called so" + (f"; there is {near[0]}" if near else ""))
+        suggestions = similar(name, Settings.model_fields, 1)
+        raise ValueError(
+            f"{option} {name}: unknown setting" + (f" (did you mean {suggestions[0]}?)" if suggestions else "")
+        )
 
 
 def install_nodes(
@@ -221,91 +228,96 @@ def install_nodes(
     files: list[str],
     max_parallel: int,
 ) -> None:
-    """Install nodes and print what became of each. Exits with 1 when some are not ready."""
+    """Install nodes and print each result. Exit with code 1 if any node is not ready."""
     wheel = wheel_of(to)
     voters = tuple(part for part in re.split(r"[,\s]+", cluster) if part)
-    own = own_cluster()
-    if voters and call.api in (DEFAULT_API, os.environ.get("RINGRIFT_API"), own and own.addresses()):
-        # What the shell names may be another cluster than the one that is made here.
+    cluster_files = own_cluster()
+    if voters and call.api in (
+        DEFAULT_API,
+        os.environ.get("RINGRIFT_API"),
+        cluster_files and cluster_files.addresses(),
+    ):
+        # The default address may belong to a different cluster than the one being created.
         call = replace(call, api=",".join(parse_member(voter).address for voter in voters))
     with call.connect() as client:
         fleet = Fleet([], []) if voters else client.fleet()
         voters = voters or cluster_of(client)
         try:
-            places = [place_of(text, fleet) for text in hosts]
-            given = node_settings(settings, known=not to)
+            targets = [place_of(text, fleet) for text in hosts]
+            overrides = node_settings(settings, known=not to)
             orders = {
-                place.name: Order(wheel, voters, extra, given, files_of(files, place.name, call.ca)) for place in places
+                target.name: Order(wheel, voters, extra, overrides, files_of(files, target.name, call.ca))
+                for target in targets
             }
-            _check_reachable(voters, places)
+            _check_reachable(voters, targets)
         except (ValueError, SettingsError, OSError) as error:
             raise fail(f"{str(error).rstrip('.')}.", EXIT_USAGE) from error
-        places = trusted(places, way, accept_new=accept_new)
-        guarded = call.token is not None or call.secret_file is not None
-        join_token = ClusterRequests(client).join_token if guarded else no_token
-        done = asyncio.run(install_all(places, orders, way, max_parallel, join_token, as_json=call.as_json))
-        record(client, places, done, keep_folder=bool(way.root))
-    if len(done) < len(places):
+        targets = trusted(targets, way, accept_new=accept_new)
+        needs_token = call.token is not None or call.secret_file is not None
+        join_token = ClusterRequests(client).join_token if needs_token else no_token
+        installed = asyncio.run(install_all(targets, orders, way, max_parallel, join_token, as_json=call.as_json))
+        record(client, targets, installed, keep_folder=bool(way.root))
+    if len(installed) < len(targets):
         raise Exit(EXIT_REFUSED)
 
 
-def trusted(places: list[NamedMachine], way: Access, *, accept_new: bool) -> list[NamedMachine]:
-    """See `with_host_keys`."""
-    machines = with_host_keys({place.name: place.machine for place in places}, way, accept_new=accept_new)
-    return [replace(place, machine=machines[place.name]) for place in places]
+def trusted(targets: list[NamedMachine], ssh_access: Access, *, accept_new: bool) -> list[NamedMachine]:
+    """Return the machines with their newly trusted host keys (see `with_host_keys`)."""
+    machines = with_host_keys({target.name: target.machine for target in targets}, ssh_access, accept_new=accept_new)
+    return [replace(target, machine=machines[target.name]) for target in targets]
 
 
-def files_of(given: list[str], node: str, ca: Path | None = None) -> dict[str, bytes]:
-    """Contents of the files that settings name, and the cluster's authority.
+def files_of(assignments: list[str], node: str, ca: Path | None = None) -> dict[str, bytes]:
+    """Read the --file arguments and the CA certificate, keyed by setting name.
 
-    Raises ValueError and OSError, before a node is given what it could not start with.
+    Raises ValueError or OSError, so that a node never receives files that would prevent it from starting.
     """
-    paths = dict(name_and_value(one, "--file") for one in given)
+    paths = dict(name_and_value(assignment, "--file") for assignment in assignments)
     for name in paths:
         _check_name("--file", name)
     if ca is not None:
         paths.setdefault("tls_ca", str(ca))
-    found = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}
-    if secrets := found.get("program_env_file"):
+    contents = {name: Path(path.replace("{name}", node)).expanduser().read_bytes() for name, path in paths.items()}
+    if secrets := contents.get("program_env_file"):
         try:
             secrets_file.parse(text_files.decode(secrets))
         except text_files.BadText as error:
             raise ValueError(f"--file program_env_file={paths['program_env_file']}: {error}") from error
-    return found
+    return contents
 
 
-def _check_reachable(voters: tuple[str, ...], places: list[NamedMachine]) -> None:
-    """Raises ValueError when machines elsewhere would look for the voters on themselves."""
+def _check_reachable(voters: tuple[str, ...], targets: list[NamedMachine]) -> None:
+    """Raise ValueError if a voter has a loopback address that a remote machine would have to connect to."""
     local = [member.id for member in map(parse_member, voters) if is_loopback(member.host)]
-    far = [place.name for place in places if not is_loopback(place.machine.address)]
-    if local and far:
+    remote = [target.name for target in targets if not is_loopback(target.machine.address)]
+    if local and remote:
         raise ValueError(
-            f"voter {local[0]} listens on loopback, where {far[0]} does not reach it; start the voters with --bind"
+            f"voter {local[0]} listens on loopback, so {remote[0]} cannot reach it; start the voters with --bind"
         )
 
 
 async def install_all(
-    places: list[NamedMachine],
+    targets: list[NamedMachine],
     orders: Mapping[str, Order],
-    way: Access,
+    ssh_access: Access,
     max_parallel: int,
     join_token: Callable[[str], Awaitable[str]],
     *,
     as_json: bool,
     start: bool = True,
 ) -> dict[str, Installed]:
-    """Install nodes and print what became of each; returns those that succeeded. `start`: see `install`."""
+    """Install nodes, print each result, and return the successful ones. `start` is passed to `install`."""
     slots = asyncio.Semaphore(max_parallel)
 
-    async def one(place: NamedMachine) -> Installed | None:
-        name = place.name
+    async def install_one(target: NamedMachine) -> Installed | None:
+        name = target.name
         async with slots:
             try:
-                done = await install(
+                result = await install(
                     name,
-                    place.machine,
+                    target.machine,
                     orders[name],
-                    way,
+                    ssh_access,
                     partial(join_token, name),
                     tell_progress(name),
                     start=start,
@@ -314,11 +326,13 @@ async def install_all(
                 say({"name": name, "error": str(error)}, f"! {name}: {error}", as_json)
                 return None
             if start:
-                text = f"{name}: {done.release} is ready after {done.seconds:g} s ({done.service}, {done.folder})"
-                say(done, text, as_json)
-            return done
+                text = (
+                    f"{name}: {result.release} is ready after {result.seconds:g} s ({result.service}, {result.folder})"
+                )
+                say(result, text, as_json)
+            return result
 
-    return {done.name: done for done in await asyncio.gather(*map(one, places)) if done is not None}
+    return {result.name: result for result in await asyncio.gather(*map(install_one, targets)) if result is not None}
 
 
 async def no_token(node: str) -> str:
@@ -326,37 +340,43 @@ async def no_token(node: str) -> str:
 
 
 def say(value: object, text: str, as_json: bool) -> None:
-    """One line for each machine, as soon as it is known."""
+    """Print one result immediately, as text or JSON."""
     emit(value, as_json, lambda _: [text])
 
 
 def tell_progress(name: str) -> Callable[[str], None]:
-    """Prints on stderr what is being done on a machine."""
-    return lambda sentence: click.echo(f"{name}: {sentence}", err=True)
+    """Return a callback that prints a machine's progress messages to stderr."""
+    return lambda message: click.echo(f"{name}: {message}", err=True)
 
 
-def record(client: Client, places: list[NamedMachine], done: Mapping[str, Installed], *, keep_folder: bool) -> None:
-    """Keep machines that the log does not know, and host keys and directories that are new."""
-    known = {view.name: view for view in client.fleet().machines}
+def record(
+    client: Client, targets: list[NamedMachine], installed: Mapping[str, Installed], *, keep_folder: bool
+) -> None:
+    """Record new machines, host keys and installation directories in the inventory."""
+    inventory = {view.name: view for view in client.fleet().machines}
     changes = []
-    for place in places:
-        if place.name in done:
-            old = known.get(place.name)
-            folder = done[place.name].folder.removesuffix(f"/{place.name}") if keep_folder else place.machine.folder
-            machine = structs.replace(place.machine, user=done[place.name].user, folder=folder)
+    for target in targets:
+        if target.name in installed:
+            old = inventory.get(target.name)
+            folder = (
+                installed[target.name].folder.removesuffix(f"/{target.name}") if keep_folder else target.machine.folder
+            )
+            machine = structs.replace(target.machine, user=installed[target.name].user, folder=folder)
             if old is None or old.machine != machine:
-                changes.append(MachineChange(place.name, machine, old.version if old else 0))
-    # A new cluster takes machines once its leader has raised the feature level.
+                changes.append(MachineChange(target.name, machine, old.version if old else 0))
+    # A new cluster accepts machine records only after its leader has raised the feature level.
     deadline = time.monotonic() + RECORD_S
     while changes:
         level = client.feature_level().level
-        told = [
-            MachineChange(one.name, one.machine and known_at(one.machine, level), one.expected_version)
-            for one in changes
+        compatible = [
+            MachineChange(change.name, change.machine and known_at(change.machine, level), change.expected_version)
+            for change in changes
         ]
-        settled = client.change_machines(told if level > 1 else changes, by="fleet install")
-        refused = [(change, one.detail) for change, one in zip(changes, settled, strict=True) if one.code]
+        results = client.change_machines(compatible if level > 1 else changes, by="fleet install")
+        refused = [(change, result.detail) for change, result in zip(changes, results, strict=True) if result.code]
         changes = [change for change, _ in refused]
         if changes and time.monotonic() > deadline:
-            raise fail(f"{changes[0].name} is ready, but the log does not take it: {refused[0][1]}", EXIT_REFUSED)
+            raise fail(
+                f"{changes[0].name} is ready, but could not be added to the inventory: {refused[0][1]}", EXIT_REFUSED
+            )
         time.sleep(0.2 if changes else 0.0)

@@ -1,4 +1,4 @@
-"""The command `fleet update`: brings another release to nodes over SSH."""
+"""The `fleet update` command, which deploys a release to nodes over SSH."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from ringrift_cluster.cli.commands.fleet.install import (
     with_host_keys,
 )
 from ringrift_cluster.cli.core.context import EXIT_REFUSED, EXIT_USAGE, CliCall, fail
+from ringrift_cluster.cli.render.format import many
 from ringrift_cluster.fleet import update as updating
 from ringrift_cluster.fleet import update_order
 from ringrift_cluster.fleet.ssh import Access, Shell
@@ -24,7 +25,7 @@ from ringrift_cluster.fleet.wheel import Wheel
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """What became of all machines."""
+    """The number of machines with each update outcome."""
 
     release: str
     counts: dict[str, int]
@@ -44,19 +45,19 @@ def update_nodes(
     files: list[str],
     ready_s: float,
 ) -> None:
-    """Update nodes and print what became of each. Exits with 1 when one that was not left out lacks the release."""
+    """Update nodes and print each result. Exit with code 1 if a machine that was not skipped lacks the release."""
     wheel = wheel_of(to)
     fleet, leader = call.client.fleet(), call.client.leader().leader_id
     if unknown := update_order.unknown_names(fleet, [*only, *skip]):
-        raise fail(f"no machine {unknown[0]!r} is known; see `ringrift-node fleet list`.", EXIT_USAGE)
+        raise fail(f"unknown machine {unknown[0]!r}; see `ringrift-node fleet list`.", EXIT_USAGE)
     order = update_order.plan(fleet, leader, only, skip)
     if dry_run:
         say(order, "\n".join(_plan_lines(order, wheel)), call.as_json)
         return
-    chosen = {*order.followers, *order.voters}
-    machines = {view.name: view.machine for view in fleet.machines if view.name in chosen}
+    selected = {*order.followers, *order.voters}
+    machines = {view.name: view.machine for view in fleet.machines if view.name in selected}
     try:
-        contents = {name: files_of(files, name) for name in chosen} if files else {}
+        contents = {name: files_of(files, name) for name in selected} if files else {}
     except (ValueError, OSError) as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     machines = with_host_keys(machines, way, accept_new=accept_new)
@@ -69,34 +70,34 @@ def update_nodes(
         restart=restart,
         max_parallel=max_parallel,
         ready_s=ready_s,
-        tell=lambda one: say(one, outcome_of(one), call.as_json),
+        tell=lambda result: say(result, outcome_of(result), call.as_json),
     )
-    done = asyncio.run(updater.run(order))
-    say(Summary(wheel.release, updating.counts(done)), "\n".join(_summary_lines(done)), call.as_json)
-    if not all(one.outcome in updating.GOOD for one in done):
+    results = asyncio.run(updater.run(order))
+    say(Summary(wheel.release, updating.counts(results)), "\n".join(_summary_lines(results)), call.as_json)
+    if not all(result.outcome in updating.GOOD for result in results):
         raise Exit(EXIT_REFUSED)
 
 
-def outcome_of(one: updating.Update) -> str:
-    """`gpu-1: rolled back to 0.2.0`, or with the reason as a sentence: `gpu-1: down: it does not answer`."""
-    colon = ":" if one.outcome in (updating.UpdateOutcome.FAILED, updating.UpdateOutcome.DOWN) else ""
-    return f"{one.name}: {one.outcome}{colon} {one.detail}".rstrip(" :")
+def outcome_of(result: updating.Update) -> str:
+    """Format a machine's update result, such as `gpu-1: rolled back to 0.2.0` or `gpu-1: down: REASON`."""
+    colon = ":" if result.outcome in (updating.UpdateOutcome.FAILED, updating.UpdateOutcome.DOWN) else ""
+    return f"{result.name}: {result.outcome}{colon} {result.detail}".rstrip(" :")
 
 
-def _summary_lines(done: list[updating.Update]) -> Iterator[str]:
-    """Machines by outcome, with the reasons of those that do not have the release."""
+def _summary_lines(results: list[updating.Update]) -> Iterator[str]:
+    """Count the machines by outcome, and give the reason for each machine that was not updated."""
     yield ""
-    for outcome, count in updating.counts(done).items():
+    for outcome, count in updating.counts(results).items():
         yield f"{outcome}: {count}"
         if outcome != updating.UpdateOutcome.UPDATED:
-            yield from (f"    {one.name}: {one.detail}" for one in done if one.outcome == outcome)
-    yield f"{len(done)} machines"
+            yield from (f"    {result.name}: {result.detail}" for result in results if result.outcome == outcome)
+    yield many(len(results), "machine")
 
 
 def _plan_lines(order: update_order.Rollout, wheel: Wheel) -> list[str]:
     return [
-        f"{wheel.release} would go to",
+        f"{wheel.release} would be deployed to",
         f"followers, in parallel: {', '.join(order.followers) or 'none'}",
         f"voters, one at a time: {', '.join(order.voters) or 'none'}",
-        *(f"left out: {name}: {why}" for name, why in order.skipped.items()),
+        *(f"skipped {name}: {reason}" for name, reason in order.skipped.items()),
     ]
