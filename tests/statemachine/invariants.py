@@ -1,4 +1,4 @@
-"""What must hold in every state of the state machine, told without its own counters and helpers."""
+"""Invariants of every state, checked independently of the state machine's own counters and helpers."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from statemachine.types import MatchResult, Tally
 
 
 def check_step(old: Row | None, new: Row | None) -> None:
-    """One written row: only moves that the tables allow, and what is final stays."""
+    """Check one record update: only allowed transitions occur, and final values do not change."""
     if isinstance(old, Work) and isinstance(new, Work):
         assert old.status is new.status or (old.status, new.status) in WORK_TRANSITIONS
         assert old.status is not WorkStatus.COMPLETED, "a completed item was written again"
-        got = new.spec.inputs[: len(old.spec.inputs)]  # files of items that it waited for come after those it had
+        got = new.spec.inputs[: len(old.spec.inputs)]  # Files from dependencies are appended after the original inputs.
         assert (old.spec, old.seq) == (replace(new.spec, inputs=got), new.seq)
         assert new.grants >= old.grants
     if isinstance(old, Job) and isinstance(new, Job):
@@ -35,14 +35,14 @@ def check_step(old: Row | None, new: Row | None) -> None:
         assert old.actual in LIVE_JOB, "a job that is over was written again"
         assert (old.fence, old.peer, old.work) == (new.fence, new.peer, new.work)
         if new.actual in LIVE_JOB and new.times_restarted == old.times_restarted:
-            # A program that is started again counts from nothing.
+            # A restarted program resets its counters.
             assert all(new.counts[k] >= v for k, v in old.counts.items()), "progress went backwards"
     if isinstance(old, Match) and isinstance(new, Match):
         assert (old.result, old.config, old.voided) == (new.result, new.config, "")
 
 
 def check_rows(state: State) -> None:
-    """One state: work and jobs tell one story, sums are sums, one champion a config."""
+    """Check that work items and jobs are consistent, totals are correct, and each config has at most one champion."""
     _check_work_and_jobs(state)
     _check_checkpoints(state)
     _check_sums(state)
@@ -52,7 +52,7 @@ def check_rows(state: State) -> None:
 
 
 def _check_checkpoints(state: State) -> None:
-    """A checkpoint's file is there for an item that may still need it, and stands among its job's outputs."""
+    """Check that each checkpoint belongs to an item that has not completed, and is listed in its job's outputs."""
     for row in state.artifacts.values():
         if row.kind == "checkpoint":
             job = state.jobs[row.job]
@@ -150,7 +150,7 @@ def _check_models(state: State) -> None:
     champions = Counter(m.config for m in state.models.values() if m.status is ModelStatus.CHAMPION)
     formers = {m.config for m in state.models.values() if m.status is ModelStatus.FORMER}
     assert all(n == 1 for n in champions.values()), "a config has two champions"
-    # A branch may have that of another config instead.
+    # A branch may use the champion of another config instead.
     assert formers - set(state.branches) <= set(champions), "a config lost its champion"
     for key, row in state.branches.items():
         assert key in champions or state.index.champions.get(key, "") == row.model, "a branch lost its champion"
@@ -167,9 +167,9 @@ def _check_deadlines(state: State, table: str) -> None:
 
 
 def plain_indexes(index: Indexes) -> dict[str, Any]:
-    """The derived structures as plain data, without the deadlines (heartbeats carry those on).
+    """Return the indexes as plain data, without the deadlines, which heartbeats extend.
 
-    What a holder has, what depends on an item, the matches of a test and the rows of a config have no order.
+    A holder's files, an item's dependents, a gauntlet's matches and a config's records are unordered.
     """
     unordered = ("held", "dependents", "gauntlet_work", "standings", "usage", "speeds", "branches")
     plain: dict[str, Any] = {name: getattr(index, name) for name in unordered}
@@ -185,14 +185,14 @@ def plain_indexes(index: Indexes) -> dict[str, Any]:
 
 
 def rebuilt(state: State) -> State:
-    """A state made of the same rows, settings first."""
+    """Build a new state from the same records, loading the settings first."""
     fresh = State()
     fresh.load({name: rows.values() for name, rows in state.tables.items()})
     return fresh
 
 
 def check_indexes(state: State) -> None:
-    """The kept indexes are the ones that the rows alone give, and count what a scan counts."""
+    """Check that the maintained indexes equal indexes rebuilt from the records, and that counts match a full scan."""
     fresh = rebuilt(state)
     assert plain_indexes(state.index) == plain_indexes(fresh.index)
     index = state.index
@@ -226,6 +226,6 @@ def check_indexes(state: State) -> None:
 
 
 def check_copies(state: State) -> None:
-    """The image has the rows of its tables in their order."""
+    """Check that the table copies contain the same records as the tables, in the same order."""
     for name, rows in state.copies.tables.items():
         assert list(rows.items()) == list(state.tables[name].items()), name

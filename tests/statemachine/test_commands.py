@@ -1,4 +1,4 @@
-"""The wire contract: what may enter the log at all."""
+"""The wire format: which commands may enter the Raft log."""
 
 from __future__ import annotations
 

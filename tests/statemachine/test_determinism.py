@@ -1,4 +1,4 @@
-"""The same log is the same state: under other hash seeds, through a snapshot, and for ever."""
+"""The same Raft log produces the same state with any hash seed, through a snapshot, and in every later release."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from tests.support.shapes import recorded, shapes
 ROOT = Path(__file__).parents[2]
 GOLDEN = sorted((ROOT / "tests" / "golden").glob("feature-level-*"))
 ENTRIES = 1_000
-#: Histories are added until they reach everything. What this many cannot reach needs a better maker in `histories`.
+#: Histories are added until all goals are reached. If this many are not enough, improve the generator in `histories`.
 MAX_HISTORIES = 12
-#: every command, table and status that the histories must reach
+#: Every command, table and status that the histories must reach.
 GOALS = frozenset(
     {
         *(f"command {kind.__name__}" for kind in HANDLERS if kind not in (Once, Signed)),
@@ -127,7 +127,7 @@ def test_a_log_that_was_written_once_replays_to_the_same_state_for_ever(folder: 
 
 
 def test_there_is_a_golden_log_for_each_feature_level_that_is_released():
-    """The newest level has none until its release."""
+    """The newest feature level has no golden log until it is released."""
     levels = [f"feature-level-{n}" for n in range(1, SUPPORTED_FEATURE_LEVEL + 1)]
     assert [folder.name for folder in GOLDEN] in (levels, levels[:-1])
 

@@ -1,4 +1,4 @@
-"""Events: a ring of what happened, numbered without a gap."""
+"""Events: a ring buffer with consecutive sequence numbers."""
 
 from __future__ import annotations
 

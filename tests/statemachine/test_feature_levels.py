@@ -1,4 +1,4 @@
-"""Two releases and one field that only the later one knows: they agree on every change of settings."""
+"""Two releases agree on every settings change, even if only the newer release knows a field."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class OldPart(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Old(Struct, frozen=True, forbid_unknown_fields=True):
-    """A group of settings as the older release has it."""
+    """A settings group as the older release defines it."""
 
     part: OldPart
     enabled: bool = True
@@ -175,7 +175,7 @@ def test_a_release_below_the_clusters_level_stops_at_a_setting_that_it_does_not_
         with pytest.raises(Halt, match=r"controller/x.*`limit`"):
             for index, term, entry in cluster.log:
                 behind.apply(index, term, entry)
-        # It stands where the entry before left it.
+        # The replica remains at the previous entry.
         assert behind.index == cluster.log[-2][0]
         assert set(behind.state.settings) == {"controller/x", "controller/y"}
 

@@ -1,4 +1,4 @@
-"""The machine: total, in order, and the same on every replica."""
+"""The state machine handles every command, in order, and identically on every replica."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Modules under the names that released versions had for them."""
+"""Aliases for the module names of released versions."""
 
 from importlib import import_module
 

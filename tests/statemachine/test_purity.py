@@ -18,9 +18,9 @@ from statemachine.schema import TABLES
 pytestmark = pytest.mark.many_cases
 
 ROOT = Path(statemachine.__file__).parent
-#: but the one that only finds modules
+#: All modules except the one that only resolves module aliases.
 MODULES = sorted(path for path in ROOT.rglob("*.py") if path.name != "old_names.py")
-#: ratings, the sequential test and how long a reader waits are never stored
+#: These modules may use floats, because ratings, SPRT values and reader wait times are never stored.
 FLOAT_MODULES = {
     "deviations.py",
     "elo.py",
@@ -88,7 +88,7 @@ def makes_a_set(node: ast.expr) -> bool:
 
 
 def test_a_module_of_the_state_machine_never_goes_through_a_set_in_the_order_of_its_hashes():
-    """A set may be asked what it holds; where its order shows, it is sorted first."""
+    """Membership tests on sets are allowed. A set must be sorted wherever its order is observable."""
     for path in MODULES:
         for node in nodes(path):
             loops = [node.iter] if isinstance(node, ast.For | ast.comprehension) else []

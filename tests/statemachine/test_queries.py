@@ -1,4 +1,4 @@
-"""Questions to the state: what to run, why something waits, what to show."""
+"""State queries: job assignments, the reasons why work waits, and data for display."""
 
 from __future__ import annotations
 

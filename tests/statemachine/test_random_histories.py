@@ -1,8 +1,8 @@
-"""Random histories: whatever is sent in whatever order, the invariants hold and replicas agree.
+"""Random histories: for any commands in any order, the invariants hold and replicas agree.
 
-Each command goes to a cluster and, once a snapshot was taken, to its twin that was restored from it. After each step
-the rows are checked (see `invariants`), a refused command must have changed nothing, and the same command at once
-again must change nothing either.
+Each command is applied to a cluster and, after a snapshot, to a twin restored from that snapshot. The records are
+checked after each step (see `invariants`). A rejected command must change nothing, and neither may an immediate repeat
+of a command.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Histories(RuleBasedStateMachine):
 
     @initialize()
     def begin(self) -> None:
-        """Three nodes, a champion, two candidates, a gauntlet that runs, items in the queue and on the nodes."""
+        """Set up three nodes, a champion, two candidates, a running gauntlet, and both queued and assigned items."""
         self.send(template())
         for name in PEERS:
             self.send(node(name, slots=2, gpus=1))
@@ -136,7 +136,7 @@ class Histories(RuleBasedStateMachine):
     # --- sending ------------------------------------------------------------------------------------
 
     def send(self, command: Command, again: bool = True) -> None:
-        """Commit a command everywhere; refused ones and repeats must change nothing."""
+        """Commit a command on every replica. Rejected and repeated commands must change nothing."""
         before = rows_digest(self.cluster.state)
         recalled = isinstance(command, Once) and command.request in self.cluster.state.requests
         self._commit(command)
@@ -171,7 +171,7 @@ class Histories(RuleBasedStateMachine):
                 self.games[work.spec.config] += inner.counts.get("games", 0)
 
     def _job(self, data: st.DataObject) -> tuple[str, int]:
-        """Some job, mostly a live one under its fence, sometimes under another, sometimes one that never was."""
+        """Draw a job and fencing token: usually a live job, sometimes a wrong token or an unknown job."""
         jobs = self.cluster.state.jobs
         live = sorted(name for name, job in jobs.items() if job.actual in LIVE_JOB)
         pool = live if live and data.draw(st.integers(0, 3)) else sorted(jobs)
@@ -286,7 +286,7 @@ class Histories(RuleBasedStateMachine):
     @rule(work=works, kind=st.sampled_from(TYPES), config=configs, peer=peers, far=st.integers(0, 4), games=small,
           end=st.sampled_from(("complete", "complete", "fail", "release", "stop", "cancel", "leave")))  # fmt: skip
     def an_attempt(self, work: str, kind: str, config: str, peer: str, far: int, games: int, end: str) -> None:
-        """An item goes its ordinary way, up to somewhere."""
+        """Advance a work item through part or all of its normal lifecycle."""
         row = self.cluster.state.peers.get(peer)
         self.send(AddWork(work, kind, config, template="run", max_attempts=2))
         if far > 0:
@@ -345,7 +345,7 @@ class Histories(RuleBasedStateMachine):
         self.send(replace(self._result(job, fence, games, model, a, b, won, lost), stopped=stopped))
 
     def _result(self, job: str, fence: int, games: int, model: str, a: str, b: str, won: int, lost: int) -> CompleteJob:
-        """A completion with what the job's type should show (zero games and foreign models among them)."""
+        """Build a completion that suits the job's type, including cases with zero games or models of other configs."""
         row = self.cluster.state.jobs.get(job)
         work_type = row.work_type if row else "selfplay"
         if work_type in ("training", "initial"):
@@ -415,7 +415,7 @@ class Histories(RuleBasedStateMachine):
     @precondition(lambda self: self.cluster.state.gauntlets)
     @rule(data=st.data(), won=small, lost=small)
     def evaluate(self, data: st.DataObject, won: int, lost: int) -> None:
-        """An evaluation of a gauntlet from its queueing to its end."""
+        """Queue an evaluation of a gauntlet and run it to completion."""
         name = data.draw(st.sampled_from(sorted(self.cluster.state.gauntlets)))
         spec = self.cluster.state.gauntlets[name].spec
         work = data.draw(works)
@@ -465,7 +465,7 @@ class Histories(RuleBasedStateMachine):
     @rule(plan=st.sampled_from(("p0", "p1", "p2")), meeting=st.sampled_from(("1", "2")), far=st.integers(0, 4),
           a=st.sampled_from(PLAYERS), won=small)  # fmt: skip
     def a_plan(self, plan: str, meeting: str, far: int, a: str, won: int) -> None:
-        """A plan is begun, some of it is played here and elsewhere, and it ends, up to somewhere."""
+        """Advance a plan through some or all of these steps: start, internal and external results, and completion."""
         self.send(StartPlan(plan, CONFIGS[0], Format.ROUND_ROBIN, PLAYERS, games=4))
         if far > 0:
             self.send(RecordMeeting(f"{plan}-{won}", plan, meeting, pairs(a, PLAYERS[2], won, 1)))
@@ -501,7 +501,7 @@ class Histories(RuleBasedStateMachine):
 
     @rule(peer=peers, number=st.integers(0, 3), verb=st.sampled_from("dgguurvvpqqfl"))
     def operate(self, peer: str, number: int, verb: str) -> None:
-        """What operators do, one thing at a time."""
+        """Perform one operator action."""
         self.send(
             {
                 "d": DrainPeer(peer, True, "test", 3_000 * (number % 2)),
@@ -565,7 +565,7 @@ class Histories(RuleBasedStateMachine):
             assert sum(r.wins for r in rows) == sum(r.losses for r in rows)
 
     def teardown(self) -> None:
-        """The twin ends in the same rows, and so does a replica that replays the whole log."""
+        """Check that the twin and a replica that replays the whole log both end with the same records."""
         states = [self.cluster.state]
         if self.twin is not None:
             states.append(self.twin.state)

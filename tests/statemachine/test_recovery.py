@@ -1,4 +1,4 @@
-"""A state that goes on in a new cluster."""
+"""Recovering a cluster state into a new cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ FIRST = VoterInfo("a", "h:1", "http://h:2", "1" * 32)
 
 
 def running() -> Cluster:
-    """An item runs on a node; its job has the first fence."""
+    """Build a cluster with one running item whose job has the first fencing token."""
     return given(template(), game_config(), node("gpu-1"), item("w"), bound("w", "gpu-1"), started("w"))
 
 
@@ -23,7 +23,7 @@ def anew(old: Cluster) -> Cluster:
 
 
 def left(cluster: Cluster) -> int:
-    """How long the lease of the item's job still runs."""
+    """Return the remaining lease time of the item's job."""
     return lease_end_ms(cluster.job("w"), cluster.state.peers) - cluster.now_ms
 
 

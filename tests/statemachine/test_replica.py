@@ -1,4 +1,4 @@
-"""What a replica's status says about its node."""
+"""Interpreting a replica's status."""
 
 from __future__ import annotations
 

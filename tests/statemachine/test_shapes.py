@@ -1,4 +1,4 @@
-"""What commands, rows and settings hold at a released feature level never changes, so releases can share a log."""
+"""Command, record and setting schemas are frozen at each released feature level, so releases can share a log."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HOW = "docs/internals/architecture.md#adding-a-field-to-a-row-a-command-or-a-set
 
 
 def complaint(before: Shapes, now: Shapes) -> str:
-    """Names each change, and the page that says how a field is added; empty when there is none."""
+    """Describe each schema change and link to the instructions for adding a field. Return "" if nothing changed."""
     found = "\n".join(differences(before, now))
     return (
         f"what a released feature level knows has changed; {HOW} says how a field is added:\n{found}" if found else ""

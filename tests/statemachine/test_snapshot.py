@@ -1,4 +1,4 @@
-"""Snapshots: read back whole or refused with a sentence, and the future is the same either way."""
+"""A snapshot is restored completely or rejected with an error, and a restored state behaves like the original."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def file_of(machine: StateMachine) -> bytes:
 
 
 def sealed(*frames: object, magic: bytes = MAGIC) -> bytes:
-    """A file with a right checksum over any frames at all."""
+    """Build a snapshot file with a valid checksum from arbitrary frames."""
     body = magic
     for frame in frames:
         data = msgspec.msgpack.encode(frame)

@@ -1,4 +1,4 @@
-"""The image: what a snapshot is written from while commands go on."""
+"""Table copies, from which a snapshot is written while commands continue to be applied."""
 
 from __future__ import annotations
 

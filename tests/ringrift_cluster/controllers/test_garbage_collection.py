@@ -1,4 +1,4 @@
-"""Retention: which files are forgotten, and which never."""
+"""Retention: which files are deleted, and which are always kept."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def forgotten(cluster: Cluster) -> list[str]:
 
 
 def league(*names: str) -> Cluster:
-    """Models that were champion one after the other; the last one is."""
+    """Build a cluster in which the models were promoted in order, so the last model is the champion."""
     cluster = given(template(), game_config(), *(step for name in names for step in trained(name)))
     for number, name in enumerate(names):
         previous = digest_of(names[number - 1]) if number else ""
@@ -127,7 +127,7 @@ def test_what_a_kept_model_needs_is_passed_over_and_a_model_made_again_goes_with
 
 
 def playing(level: int = 4, **training: int) -> Cluster:
-    """A config with a champion that keeps one window of 20 games, and finished work for a minute."""
+    """Build a config with a champion that retains one window of 20 games, and finished work items for 1 minute."""
     cluster = league("m0")
     config = cluster.state.configs()[CONFIG]
     config = replace(config, training=replace(config.training, window_games=20, **training))

@@ -42,7 +42,7 @@ class History(Fleet):
             steps = (Step("export", Stage("training")),)
             self.apply(setting(f"config/{key}", replace(config, enabled=key == GAME, training=training, steps=steps)))
         self.apply(setting("retention", Retention(WORK_MS, 1, 1, rng.randint(1, 2), 1, rng.randint(0, 1))))
-        #: uploads, and outputs of the items of users
+        #: Uploads, and outputs of work items that users submitted.
         self.of_users: set[str] = set()
 
     def result(self, job: Job) -> CompleteJob:
@@ -133,7 +133,7 @@ def test_nothing_needed_is_deleted_and_nothing_else_is_kept_forever(seed: int) -
     assert history.of_users <= state.artifacts.keys()
     for key in (GAME, *state.branches):
         kept = [row.status for row in state.models.values() if row.config == key and row.digest in state.artifacts]
-        # One more of each may be playing a match.
+        # One additional model of each status may be playing a match.
         assert kept.count("former") <= state.retention.former_models + 1
         assert kept.count("rejected") <= state.retention.rejected_models + 1
 

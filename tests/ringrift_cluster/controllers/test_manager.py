@@ -1,4 +1,4 @@
-"""What the policies decide, on its way into the log."""
+"""Proposing the commands of controllers to the Raft log."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def proposals(commands: Sequence[Command]) -> tuple[MemoryReplica, Controllers, list[Sequence[bytes]]]:
-    """What one look of a policy that wants these commands comes to."""
+    """Run one iteration of a controller that returns `commands`, and capture the resulting proposals."""
     replica = MemoryReplica()
     seen: list[Sequence[bytes]] = []
     commit = replica.commit

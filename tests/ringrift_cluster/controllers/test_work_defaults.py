@@ -1,4 +1,4 @@
-"""What clients' items get from their config, and which engines a template plays."""
+"""Defaults that submitted work items inherit from their config, and the engines that each template supports."""
 
 from pathlib import Path
 
@@ -30,7 +30,7 @@ def fleet():
 
 @pytest.fixture(scope="module", params=[True, False], ids=["gpus", "cpus"])
 def adopted(request, tmp_path_factory):
-    """A cluster whose loop runs the scripts of a RingRift checkout, with every shipped template."""
+    """A cluster whose pipeline runs the scripts of a RingRift checkout, with every bundled template."""
     checkout = tmp_path_factory.mktemp("checkout")
     for name in ("scripts/run_self_play_soak.py", "scripts/evaluate_ai_models.py", "app/training/train.py"):
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
@@ -50,7 +50,7 @@ def wait(fleet, minutes):
 
 
 def queued(fleet, work_type="selfplay", template="", config=CONFIG, **more):
-    """The item as its command is, and why it is refused."""
+    """Return the command that queues the work item, and the reason for its rejection, if any."""
     item = complete(fleet.state, AddWork("new", work_type, config=config, template=template, **more))
     return item, misfit(fleet.state, item)
 

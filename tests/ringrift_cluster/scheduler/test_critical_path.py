@@ -1,4 +1,4 @@
-"""Between a training and its verdict nothing else starts where the test can run."""
+"""Between a training job and the gating decision, no other work starts on nodes that can run the gating match."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = "connect4_2p"
 
 
 def one_config(peers: int = 1, slots: int = 1) -> Fleet:
-    """A fleet that learns one game alone."""
+    """Build a fleet that trains only one game config."""
     fleet = Fleet(peers=peers, slots=slots)
     for key, config in fleet.state.configs().items():
         if key != KEY:
@@ -34,13 +34,13 @@ def one_config(peers: int = 1, slots: int = 1) -> Fleet:
 
 
 def settle(fleet: Fleet) -> None:
-    """Let the policies decide until none has anything to add."""
+    """Run the controllers until none proposes a command."""
     while fleet.decide(step_ms=0):
         pass
 
 
 def until_trained(fleet: Fleet) -> str:
-    """Play until a training has just made a model that has to beat the champion."""
+    """Run until a training job has just produced a model that must beat the champion."""
     while True:
         settle(fleet)
         for job in fleet.live():
@@ -51,7 +51,7 @@ def until_trained(fleet: Fleet) -> str:
 
 
 def until_tested(fleet: Fleet, step: str = "gauntlet") -> list[Job]:
-    """Play until the matches of a candidate's test run, or its validation; answers these."""
+    """Run until the jobs of a candidate's gating match or baseline check are running, and return those jobs."""
     until_trained(fleet)
     while True:
         settle(fleet)
@@ -87,7 +87,7 @@ def test_no_rating_goes_before_a_test_where_all_stages_have_one_priority() -> No
     alike = {name: replace(one, stage=replace(one.stage, priority=50)) for name, one in stages.items()}
     fleet.apply(ChangeSetting(f"config/{KEY}", settings_codec.encode(replace(config, **alike))))
     started = []
-    for _ in range(3):  # the second one is a champion to watch and to rate
+    for _ in range(3):  # The second model is a champion that needs a regression check and a rating.
         until_trained(fleet)
         while queries.candidates(fleet.state, KEY):
             settle(fleet)

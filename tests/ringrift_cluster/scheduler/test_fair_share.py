@@ -1,4 +1,4 @@
-"""The terms of a config's priority, and whose turn it is."""
+"""The components of a config's priority, and fair-share ordering."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_a_kind_with_one_config_does_not_wait_for_all_configs_of_another_kind() 
 
 @pytest.mark.parametrize("turns", [150, pytest.param(700, marks=pytest.mark.long("simulate"))])
 def test_no_kind_of_work_takes_the_share_of_another_on_one_machine(turns: int) -> None:
-    """Trainings and tests go first, and selfplay still has the time for as many games as they need."""
+    """Training jobs and gating matches run first, and self-play still has time to produce the games that they need."""
     fleet = Fleet(peers=1)
     used = {"selfplay": 0, "training": 0, "evaluation": 0, "initial": 0}
     for _ in range(turns):

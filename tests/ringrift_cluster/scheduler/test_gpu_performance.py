@@ -1,4 +1,4 @@
-"""The order of GPUs, over the names that drivers give them."""
+"""Ranking of GPUs by the names that drivers report."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from tests.support.fleet import Fleet
 
 GIB = 1 << 30
 
-#: name and GiB, strongest first
+#: Name and memory in GiB, strongest first.
 ORDER = [
-    ("NVIDIA Q900", 432),  # of a generation that nobody has listed
+    ("NVIDIA Q900", 432),  # An unknown GPU generation.
     ("NVIDIA GB300", 279),
     ("NVIDIA GB200", 186),
     ("NVIDIA B200", 180),

@@ -1,4 +1,4 @@
-"""How many jobs share a GPU, as their speeds tell."""
+"""Choosing the number of jobs per GPU from measured speeds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CARD = "NVIDIA GeForce RTX 4090"
 
 
 def measured(*speeds: int, work_type: str = "selfplay") -> Cluster:
-    """Each of four configs played at these speeds with one, two, three... jobs on the GPU."""
+    """Build a cluster in which each of four configs ran at these speeds with 1, 2, 3, ... jobs on the GPU."""
     cluster = given(RaiseFeatureLevel(2))
     for sharers, speed in enumerate(speeds, 1):
         for scale, config in enumerate("abcd", 1):

@@ -17,7 +17,7 @@ from tests.support.state_machine import Cluster, completed, given, item, node, s
 GIB = 2**30
 SLOT, GPU, SHARE = Needs(), Needs(gpus=1), Needs(gpus=1, vram_bytes=6 * GIB)
 FOREVER = 10**9
-#: what the small items and the large item need, on nodes with 4 slots, 4 GPUs of 24 GiB and 64 GiB of RAM
+#: Requirements of the small items and the large item, on nodes with 4 slots, 4 GPUs of 24 GiB and 64 GiB of RAM.
 SIZES = {
     "slots": (SLOT, Needs(cpu_slots=4)),
     "gpus": (GPU, Needs(gpus=3)),

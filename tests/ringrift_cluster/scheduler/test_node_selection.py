@@ -1,4 +1,4 @@
-"""Which machine an item gets, of those that are free."""
+"""Choosing a machine for a work item among the free machines."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def with_gpu(name: str, slots: int = 8) -> PeerFacts:
 
 
 def placed(fleet: Fleet, *items: AddWork) -> list[str]:
-    """The machines of items that are queued one after the other, each when the one before has started."""
+    """Queue each item after the previous item has started, and return the machines that run them."""
     for item in items:
         fleet.apply(item)
         fleet.apply(*(c for c in place_work(fleet.state) if isinstance(c, PlaceWork)))
@@ -57,7 +57,7 @@ def play(config: str, name: str = "", **more: object) -> AddWork:
 @pytest.mark.parametrize("order", [("hex8_2p", "hexagonal_4p"), ("hexagonal_4p", "hex8_2p")])
 @pytest.mark.parametrize("profile", [Profile.FLEET, Profile.DEMO])
 def test_a_large_board_gets_the_large_gpu_whoever_comes_first(order: tuple[str, str], profile: Profile) -> None:
-    """Also of items whose configs have no settings, as in the profile `demo`."""
+    """This also applies to items whose configs have no settings, as in the `demo` profile."""
     fleet = fleet_of(profile, a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
     machines = dict(zip(order, placed(fleet, *map(play, order)), strict=True))
     assert machines == {"hex8_2p": "b", "hexagonal_4p": "a"}
@@ -74,7 +74,7 @@ def test_where_all_boards_are_alike_the_strongest_gpu_goes_first() -> None:
 
 
 def test_a_gpu_that_becomes_free_goes_to_the_waiting_board_that_it_suits() -> None:
-    """Also when the item of another board has waited longer; who is more urgent still goes first."""
+    """This applies even if an item of another board has waited longer. More urgent items still run first."""
     fleet = fleet_of(a=with_gpu("NVIDIA H100"), b=with_gpu("NVIDIA GeForce RTX 3060"))
     placed(fleet, play("hexagonal_2p"), play("hex8_2p"))
     fleet.apply(play("hex8_2p", "small"), play("hexagonal_2p", "large"))

@@ -1,4 +1,4 @@
-"""Placement as a table: who gets what, and why."""
+"""Placement decisions: which node gets which work item, and why."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ GIB = 1 << 30
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """No peers yet, and no config that would make work of its own."""
+    """Build a fleet without nodes and without configs that would queue work."""
     return Fleet(peers=0)
 
 
@@ -51,7 +51,7 @@ def test_the_higher_priority_goes_first_when_there_is_one_slot(fleet: Fleet) -> 
 
 @pytest.mark.parametrize("backlog", [1, 50])
 def test_an_item_that_waits_long_has_its_turn_before_more_urgent_ones_of_its_class(fleet: Fleet, backlog: int) -> None:
-    """Tests of a config always wait; a rating, or fifty of them, comes to its turn, and the tests keep most turns."""
+    """Gating matches are always pending. Rating items, whether 1 or 50, still run, and gating gets most turns."""
     fleet.join("a", PeerFacts(cpu_slots=2))
     add(fleet, "huge", work_type="match", priority=50, needs=Needs(cpu_slots=64))
     for n in range(backlog):
@@ -162,7 +162,7 @@ def test_a_gpu_job_gets_the_strongest_free_gpu_by_uuid_and_never_a_faulty_one(fl
 
 @pytest.mark.parametrize("work_type", ["selfplay", "training"])
 def test_a_job_for_two_gpus_gets_no_mig_instances(fleet: Fleet, work_type: str) -> None:
-    """CUDA shows a program one instance, and no other GPU beside it."""
+    """CUDA exposes only one MIG instance to a process, and no other GPU with it."""
     parts = [Gpu(f"MIG-{n}", "NVIDIA H100 MIG 3g.40gb", 40 * GIB, part_of="GPU-0") for n in range(2)]
     whole = [Gpu(f"GPU-{n}", "NVIDIA GeForce RTX 3060", 12 * GIB) for n in (1, 2)]
     join(fleet, "a", gpus=(*parts, whole[0]))
@@ -278,7 +278,7 @@ def test_needs_that_nobody_can_meet_are_asked_about_once_a_pass(fleet: Fleet, mo
 def test_a_pass_looks_only_at_nodes_that_have_changed_since_the_last_one(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However many nodes there are: hundreds of them are full at any time."""
+    """This must hold at any cluster size, because hundreds of nodes are full at any time."""
     names = [f"n{n:03d}" for n in range(200)]
     for name in names:
         fleet.join(name, PeerFacts(cpu_slots=1))

@@ -1,4 +1,4 @@
-"""Selfplay makes room for a training that has waited too long, and for nothing else."""
+"""Self-play is preempted only for a training job that has waited too long."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WHOLE = Needs(gpus=1)
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """One peer with two GPUs: two selfplay jobs on the stronger one, one on the other."""
+    """Build one node with two GPUs: two self-play jobs run on the stronger GPU, and one on the other."""
     fleet = Fleet(peers=0)
     timing = st.Timing(yield_after_ms=20_000, suspect_after_ms=10**9, dead_after_ms=2 * 10**9)
     fleet.apply(ChangeSetting("timing", settings_codec.encode(timing)))

@@ -1,4 +1,4 @@
-"""Whose item is next: the quick answer is the one that comparing all classes gives."""
+"""The fast selection of the next work item agrees with a full comparison of all classes."""
 
 from __future__ import annotations
 

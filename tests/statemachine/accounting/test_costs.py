@@ -1,4 +1,4 @@
-"""What machine time costs: prices, and the part of a machine that a job has."""
+"""The cost of machine time: prices, and a job's share of its machine."""
 
 from __future__ import annotations
 

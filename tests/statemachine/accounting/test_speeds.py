@@ -1,4 +1,4 @@
-"""Speeds: what jobs teach about their machines, and how many games an item plays there."""
+"""Machine speeds measured from jobs, and the number of games assigned to an item on each machine."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def learning(*steps: Step) -> Cluster:
 def played(
     cluster: Cluster, work: str, games: int, minutes: int, gpus: tuple[str, ...] = ("gpu0",), ends: bool = True
 ) -> int:
-    """Run an item that leaves its games to the machine; answers how many it was given."""
+    """Run an item whose number of games depends on the machine, and return the number assigned."""
     cluster.do(item(work, params={"games": "auto"}, needs=SHARED if gpus else None), bound(work, "a", gpus))
     given_games = cluster.job(work).games
     cluster.do(started(work))

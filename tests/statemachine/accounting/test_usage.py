@@ -1,4 +1,4 @@
-"""Machine time: what each kind of work and config has used."""
+"""Machine time used by each work type and config."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Alarms: what waits while nothing of its kind runs, and what failed for good."""
+"""Alerts for work that waits while no work of its type runs, and for permanent failures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes whose results do not fit those of the others: found, not accused without cause, and taken out exactly."""
+"""Nodes with deviating results are detected without false positives, and exactly their matches are voided."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def match(number: int, peer: str, wins: int, losses: int, draws: int = 0) -> Rec
 
 
 def fleet(odd_score: float, nodes: int = 5, seed: int = 1) -> Cluster:
-    """Nodes that report 40 matches of 25 pairs each; the last one has another score."""
+    """Build nodes that each report 40 matches of 25 pairs. The last node has a different score."""
     rng = random.Random(seed)
     commands = []
     for number in range(40 * nodes):
@@ -135,7 +135,7 @@ def test_results_are_compared_from_the_same_side_and_without_a_histogram_too():
 
 
 def repeated(first: MatchResult, second: MatchResult) -> Cluster:
-    """An evaluation on a, and its repetition on b."""
+    """Build a cluster with an evaluation on node `a` and its audit on node `b`."""
     cluster = given(RaiseFeatureLevel(2), node("a"), node("b"), game_config())
     cluster.do(item("e", "evaluation"), bound("e", "a"), completed("e", match=first))
     (name,) = cluster.state.matches
@@ -167,7 +167,7 @@ def test_the_sums_by_node_are_the_same_after_a_snapshot():
 
 
 def test_the_alarms_compare_a_large_fleet_in_several_looks(monkeypatch):
-    """A comparison of hundreds of nodes in many pairs would hold up the log for a second."""
+    """Comparing hundreds of nodes over many pairs in one step would block the Raft log for a second."""
     monkeypatch.setattr(deviations, "MAX_COMPARED", 100)
     state = State()
     for number in range(4):

@@ -1,4 +1,4 @@
-"""Configs whose selfplay always fails: when another item is made, and what people are told."""
+"""Configs whose self-play always fails: the backoff before the next item, and the message to the operator."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Alarms about configs that learn nothing, and about models that know less than a constant guess."""
+"""Alerts for configs that do not improve, and for models that are worse than a constant prediction."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ MINUTE_MS = 60_000
 
 
 def learning(*trainings: dict[str, str]) -> Cluster:
-    """A champion, and one model of each training with these metrics."""
+    """Build a cluster with a champion and one trained model for each set of metrics."""
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("first", work_type="initial"))
     cluster.do(PromoteModel(CONFIG, digest_of("first"), "", Evidence("initial")))
     for number, metrics in enumerate(trainings):

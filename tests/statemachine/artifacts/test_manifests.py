@@ -1,4 +1,4 @@
-"""What each node holds, told from kept counters, and champions that nobody can deliver."""
+"""Manifests of each node's files, computed from maintained counters, and champions that no node can serve."""
 
 from __future__ import annotations
 

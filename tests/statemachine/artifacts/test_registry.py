@@ -1,4 +1,4 @@
-"""Artifacts: files by their content, and who holds a verified copy."""
+"""Artifacts: content-addressed files, and the nodes that store a verified copy."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def registered(peer: str = "a", size: int = 500) -> RegisterArtifact:
 
 
 def made(*names: str):
-    """Selfplay items that each made one file."""
+    """Return steps for self-play items that each produce one file."""
     steps = []
     for name in names:
         steps += [item(name), claimed(f"c-{name}"), completed(name, outputs=(games_file("x", 10),))]
@@ -195,7 +195,7 @@ def test_the_latest_former_champions_are_kept_and_one_that_was_forgotten_does_no
 
 
 def stored(*labels_of: tuple[str, str], holders: str = "ab"):
-    """Nodes `name` with a label each, and X held by some of them."""
+    """Build a cluster from (node name, label) pairs, and store file X on the nodes in `holders`."""
     steps = [node(name, labels=(label,) if label else ()) for name, label in labels_of]
     return given(*steps, *(registered(peer) for peer in holders))
 

@@ -1,4 +1,4 @@
-"""Which copies are missing where."""
+"""Planning which files must be copied to which holders."""
 
 from __future__ import annotations
 

@@ -249,7 +249,7 @@ def test_at_feature_level_2_a_machine_can_be_removed_and_no_other_setting():
     assert cluster.events("SettingRemoved") == ["machine/a"]
     assert (cluster.state.machines(), "machine/a" in cluster.state.settings) == ({}, False)
     cluster.refuses(ChangeSetting("controller/judge", ""), Code.INVALID, "controller/judge")
-    # A release that meets these in the log of a later one knows the first and not the second.
+    # An older release that reads these commands from a newer release's log recognizes only the first.
     assert not unknown_setting([ChangeSetting("machine/a", "")])
     assert unknown_setting([ChangeSetting("template/judge", "")])
 

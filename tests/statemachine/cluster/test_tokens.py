@@ -1,4 +1,4 @@
-"""Tokens: made, bought, revoked, expired; and the event that says whose token an act came with."""
+"""Token creation, exchange, revocation and expiry, and the audit event that identifies the token of an action."""
 
 from __future__ import annotations
 

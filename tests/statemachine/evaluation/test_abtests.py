@@ -1,4 +1,4 @@
-"""Tests of two players: what their interval means, and when a sequential one ends."""
+"""A/B tests: the meaning of the confidence interval, and when a sequential test stops."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SEQUENTIAL = plan(Format.SEQUENTIAL, 2, games=400, elo=100)
 
 
 def groups(elo: float, number: int, rng: Random) -> Sample:
-    """Pairs of games without draws between players that far apart."""
+    """Simulate pairs of games without draws between players that differ by `elo`."""
     bins = [0] * 5
     for _ in range(number):
         bins[sum(2 * (rng.random() < expected_score(elo)) for _ in range(2))] += 1

@@ -1,4 +1,4 @@
-"""Ratings: closed forms, a published implementation and a numerical Hessian must agree with them."""
+"""Ratings agree with closed-form solutions, a published implementation and a numerical Hessian."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_two_players_differ_by_the_closed_form_with_two_virtual_draws(wins, loss
 
 @pytest.mark.parametrize("games", [1, 2**30, 2**40])
 def test_a_clean_sheet_stays_finite_even_after_a_million_million_games(games):
-    """Newton's steps end at the precision of a float or at their number, whichever comes first."""
+    """Newton's method stops at floating-point precision or at the iteration limit, whichever comes first."""
     rows = rankings(table(("a", "b", games, 0, 0)))
     assert rows[0].elo - rows[1].elo == pytest.approx(400 * math.log10(games + 1), rel=1e-6)
     assert all(math.isfinite(r.elo) and math.isfinite(r.stderr) for r in rows)
@@ -130,7 +130,7 @@ def test_strengths_agree_with_the_published_bradley_terry_implementation():
 
 
 def test_more_seats_are_an_advantage_that_is_not_counted_as_strength():
-    """Equals win in proportion to their seats (Plackett-Luce), and are rated equal then."""
+    """Equal players win in proportion to their seats (Plackett-Luce), and then get equal ratings."""
     even = ConfigResults(
         CONFIG, (PairStanding(CONFIG, "a", "b", (Tally(1, 2, 100, 200, 0), Tally(2, 1, 200, 100, 0))),), {}
     )
@@ -139,7 +139,7 @@ def test_more_seats_are_an_advantage_that_is_not_counted_as_strength():
 
 
 def test_the_likelihood_of_multi_seat_games_is_the_one_of_plackett_luce():
-    """At the maximum, expected wins equal counted wins; with a strength ratio g one seat beats two g : 2."""
+    """At the maximum, expected wins equal observed wins. With strength ratio g, one seat beats two at odds of g : 2."""
     ratio = 3.0
     games = 10**9
     first = round(games * ratio / (ratio + 2))
@@ -271,7 +271,7 @@ def test_ratings_that_take_more_steps_than_are_allowed_are_finite(monkeypatch):
 
 
 def lines_run(action: Callable[[], object]) -> int:
-    """How many lines of Python an action takes, whatever else the machine does."""
+    """Count the Python lines that an action executes, a measure that is independent of machine load."""
     count = 0
 
     def trace(frame: object, event: str, detail: object) -> object:
@@ -290,7 +290,7 @@ def lines_run(action: Callable[[], object]) -> int:
 
 def test_the_work_of_a_rating_grows_no_faster_than_the_models():
     def history(models: int) -> ConfigResults:
-        """Each model met the champion of its time, every fourth was promoted, and some champions met a baseline."""
+        """Build results where each model played the champion, 1 in 4 was promoted, and some played a baseline."""
         tests = [(f"m{n:04}", f"m{(n - 1) // 4 * 4:04}", 60, 40, 0) for n in range(1, models)]
         return table(*tests, *((f"m{n:04}", "random", 90, 10, 0) for n in range(0, models, 40)))
 
@@ -315,7 +315,7 @@ _games = some.lists(some.tuples(some.integers(0, 5), some.integers(0, 5), _count
 @pytest.mark.many_cases
 @hypothesis.given(_games, some.permutations(("D1", "Z1", "a", "m", "x", "0")), some.randoms(), some.booleans())
 def test_ratings_and_errors_are_the_same_under_any_names_and_in_any_order(games, names, rng, anchored):
-    """Nobody who played is certain, but the baseline that others are measured against."""
+    """Every player with games has a nonzero error, except the baseline that anchors the ratings."""
     played = {(min(i, j), max(i, j)): (w, v, d + 1) for i, j, w, v, d in games if i != j}
     pinned = {3} if anchored else set()
 
@@ -344,7 +344,7 @@ def test_two_players_who_never_met_a_baseline_share_the_error_of_their_differenc
 
 
 def promoted_by_test(fresh: int) -> Cluster:
-    """A model that a test of 100 won pairs promoted, and that took half of `fresh` pairs afterwards."""
+    """Build a model that was promoted after winning 100 pairs, and then scored 50 % in `fresh` further pairs."""
     cluster = given(RaiseFeatureLevel(2), *trained("old"), *trained("new"))
     old, new = participant("old"), participant("new")
     cluster.do(PromoteModel(CONFIG, digest_of("old"), "", Evidence("initial")))

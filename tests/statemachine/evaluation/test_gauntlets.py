@@ -1,4 +1,4 @@
-"""Gauntlets: an error or zero games is never a pass, and a verdict's numbers are the table's."""
+"""Gauntlets never pass on an error or on zero games, and the numbers of a verdict match the stored results."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def gauntlet() -> Cluster:
 
 
 def played(cluster: Cluster, work: str, result: MatchResult, gauntlet: str = "g") -> Cluster:
-    """An evaluation of the gauntlet ends with this result."""
+    """Complete an evaluation of the gauntlet with this result."""
     cluster.do(
         item(work, "evaluation", gauntlet=gauntlet),
         claimed(f"claim-{work}", work_types=("evaluation",)),
@@ -200,7 +200,7 @@ def test_a_superseded_gauntlet_leaves_its_candidate_to_be_tested_anew():
 
 
 def gate(floor: int = 10, cap: int = 40) -> Cluster:
-    """A champion, a candidate and its test, in a config whose gate asks for so many games."""
+    """Build a cluster with a champion, a candidate and its gauntlet, and a gate with these game limits."""
     cluster = given(RaiseFeatureLevel(2), template(), game_config(), *trained("old"), *trained("new"))
     config = cluster.state.config(CONFIG)
     assert config is not None

@@ -1,4 +1,4 @@
-"""Plans of matches in the log: what is counted for them, once, and how they end."""
+"""Match plans in the state machine: results are counted exactly once, and plans finish correctly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Matches: integers, counted once, summed per pair, taken back exactly."""
+"""Match results are integers that are counted once, summed per pair, and subtracted exactly when voided."""
 
 from __future__ import annotations
 

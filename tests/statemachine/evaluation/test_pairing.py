@@ -1,4 +1,4 @@
-"""Opponents who have not met: as many as there can be, found by trying all pairings of a few players."""
+"""Pairings minimize rematches, as verified by exhaustive search over a few players."""
 
 from __future__ import annotations
 

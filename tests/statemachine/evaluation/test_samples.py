@@ -1,4 +1,4 @@
-"""Results of one side, with two to four players: an equal candidate seldom passes, a stronger one nearly always."""
+"""One-sided results with 2 to 4 players: equal candidates seldom pass, and stronger ones almost always do."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from statemachine.types import Tally
 from tests.support.state_machine import digest_of
 
 SPEC = StartGauntlet("g", "any", digest_of("new"), "old", elo0=0, elo1=70, floor_games=100, cap_games=10**6)
-#: games between two looks at a test
+#: Number of games between two checks of the SPRT.
 REPORT = 24
 ONE, BOTH = "one seat", "one seat in half of the games, all others in the rest"
 

@@ -1,4 +1,4 @@
-"""The sequential test: its sign, its symmetry, its bounds, and its error rates measured."""
+"""The sequential probability ratio test (SPRT): sign, symmetry, bounds and measured error rates."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_the_ratio_grows_with_the_number_of_groups_of_one_mixture():
 
 
 def test_correlated_games_of_one_opening_weigh_less_than_independent_ones():
-    """Pairs that are won or lost whole vary more, so the same score is worth less."""
+    """Pairs in which one player wins both games have a higher variance, so the same score is weaker evidence."""
     correlated, independent = (40, 0, 0, 0, 60), (4, 16, 30, 36, 14)
     scores = [sum(h * n for h, n in enumerate(x)) / (4 * sum(x)) for x in (correlated, independent)]
     assert scores[0] == scores[1]
@@ -117,7 +117,7 @@ def test_a_readings_evidence_passes_the_bound_exactly_when_the_reading_did():
 
 
 def outcome(elo: float, rng: random.Random, draws: float = 0.2) -> str:
-    """One simulated test: pairs with an opening that favours one side, until a verdict."""
+    """Simulate an SPRT until its verdict, using pairs whose opening favours one side."""
     histogram = [0] * 5
     score = 1 / (1 + 10 ** (-elo / 400))
     while True:
@@ -147,7 +147,7 @@ def test_the_error_rates_are_about_those_that_were_asked_for(elo, wrong):
 
 @pytest.mark.parametrize(("games", "accepted", "rejected"), [(20, 16, 4), (50, 35, 20), (100, 62, 47)])
 def test_what_a_test_of_few_games_can_tell_is_what_its_description_says(games, accepted, rejected):
-    """Points of independent games without draws, in pairs, at the default bounds (see the modes of a gauntlet)."""
+    """Uses pairs of independent games without draws and the default bounds (see the gauntlet modes)."""
     spec = msgspec.structs.replace(SPEC, floor_games=games, cap_games=games)
 
     def verdict(points: int) -> str:

@@ -1,4 +1,4 @@
-"""Tournaments of every format and size: they end, whatever the results are, and say who is first."""
+"""Tournaments of every format and size finish for any results and produce a ranking."""
 
 from __future__ import annotations
 
@@ -147,7 +147,8 @@ def test_nobody_meets_twice_in_a_swiss_tournament_while_another_opponent_is_left
 @pytest.mark.parametrize("players", range(4, 14))
 def test_a_swiss_tournament_of_many_rounds_repeats_no_match_while_half_of_the_players_are_new(players: int):
     for seed in range(12):
-        # So long everybody has at least half of the others left, and then there is always such a round.
+        # For this many rounds, each player has at least half of the opponents left, so a round without rematches
+        # exists.
         _, sums = play_out(plan(Format.SWISS, players, rounds=max(players // 2, 1)), by_chance(Random(seed)))
         assert len({key[1:] for key in sums}) == len(sums), seed
 

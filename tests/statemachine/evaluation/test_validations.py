@@ -1,4 +1,4 @@
-"""Validations of new models: which were played, and what a failed one says."""
+"""Baseline checks of new models: which checks were played, and what a failure means."""
 
 from statemachine.alarms.failing import PAUSE_MS, again_at_ms
 from statemachine.commands.models import PromoteModel
@@ -24,7 +24,7 @@ MODEL = digest_of("m1")
 
 
 def play(cluster: Cluster, outcome: object) -> None:
-    """The next validation of the model is played, and ends so."""
+    """Run the model's next baseline check with the given outcome."""
     name = validations(cluster.state, CONFIG, MODEL)[1]
     cluster.do(item(name, "evaluation", max_attempts=1), claimed(f"c-{name}", work_types=("evaluation",)))
     cluster.do(outcome(name))  # type: ignore[operator]

@@ -1,4 +1,4 @@
-"""Branches: what they begin with, what they keep for themselves, and how the parent takes one over and back."""
+"""Experiment branches: inherited state, own state, and take-over by the parent, including its undo."""
 
 from __future__ import annotations
 
@@ -68,12 +68,12 @@ def spec(branch=SLOW, changes=None, **more):
 
 
 def played(name, games=10, key=CONFIG):
-    """Steps that play a file of games."""
+    """Return steps that produce a file of games."""
     return item(name, config=key), bound(name, "a"), completed(name, games, outputs=(games_file(name, games),))
 
 
 def promoted(name, previous="", key=CONFIG):
-    """Steps that make a champion."""
+    """Return steps that promote a model to champion."""
     evidence = Evidence(kind="operator", note="it is") if previous else Evidence(kind="initial")
     return *trained(name, key), PromoteModel(key, digest_of(name), digest_of(previous) if previous else "", evidence)
 
@@ -344,7 +344,7 @@ def test_machine_time_counts_by_the_speed_of_the_machine_and_ratings_count_nothi
     state = cluster.state
 
     def spent(worker, games, key):
-        """What a job of eight seconds adds."""
+        """Return the machine time that a job of 8 seconds adds."""
         before = state.totals[key].spent.machine_ms
         work = f"{key}-{worker}-{before}"
         cluster.do(item(work, config=key), claimed(work, worker, configs=(key,)), started(work))

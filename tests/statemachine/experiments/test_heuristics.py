@@ -1,4 +1,4 @@
-"""Weights of a heuristic as players, and which of them are in use."""
+"""Heuristic weights as players, and the selection of the active weights."""
 
 from __future__ import annotations
 

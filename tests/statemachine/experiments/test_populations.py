@@ -1,4 +1,4 @@
-"""Populations: what starts them, what a round changes, and from what their members learn."""
+"""Population-based training: starting a population, the effects of a round, and the members' training data."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When rows are due, and what other spans do to that."""
+"""Deadlines of records, and the effect of changed timeouts and retention periods."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sorted collection under the queue and the deadlines."""
+"""The sorted collection that backs the work queue and the deadlines."""
 
 from __future__ import annotations
 

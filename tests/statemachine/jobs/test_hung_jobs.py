@@ -1,4 +1,4 @@
-"""Pace: a job hangs when it is silent for three times the median of its kind, and at least the floor."""
+"""A job is hung after no progress for 3 times the median of its kind, or for the minimum timeout if that is longer."""
 
 from __future__ import annotations
 

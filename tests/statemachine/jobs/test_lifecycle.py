@@ -1,4 +1,4 @@
-"""Jobs: one attempt under one fence. What a lost node still finishes counts nowhere."""
+"""The job lifecycle: each attempt has one fencing token, and late results from a lost node are discarded."""
 
 from __future__ import annotations
 
@@ -341,7 +341,7 @@ def test_a_job_that_never_starts_returns_to_the_queue_though_its_node_is_alive()
 
 
 def test_a_job_that_did_not_start_in_time_is_asked_back_before_it_is_given_away():
-    """Its node may have started it a moment before, and the report may be on its way."""
+    """The node may have just started the job, and its report may still be in transit."""
     late = given(RaiseFeatureLevel(3), node("a"), item("w1"), bound("w1", "a")).after(302_000, beating=("a",))
     assert (late.job("w1").desired, late.status("w1")) == (Desired.STOP, "claimed")
     late.do(started("w1"))

@@ -1,4 +1,4 @@
-"""Reputation: failures and returns from silence count against a peer, fade, and hold it back for a while only."""
+"""Quarantine: failures and flapping count against a node, decay over time, and exclude the node only temporarily."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_both_of_two_nodes_may_fail_at_a_program_but_one_alone_is_held_back():
         cluster.do(item(f"a{n}"), bound(f"a{n}", "a"), failed(f"a{n}", "user"))
     assert (cluster.state.peers["a"].failures, cluster.state.peers["b"].failures) == (0, 1)
     for n in range(3):
-        # Of another config nothing has failed on b.
+        # No job of this other config has failed on node `b`.
         cluster.do(item(f"c{n}", config="hex8_3p"), bound(f"c{n}", "a"), failed(f"c{n}", "user"))
     assert cluster.events("PeerHeld") == ["a"]
 
@@ -104,7 +104,7 @@ CLASSES = ("user", "no_output", "oom", "cuda", "timeout", "hung", "infrastructur
 @pytest.mark.many_cases
 @pytest.mark.parametrize("error_class", [*CLASSES, ""])
 def test_a_program_that_fails_everywhere_becomes_dead_letters_and_holds_no_node_back_whatever_way_it_ends(error_class):
-    """An empty class stands for all of them in turn."""
+    """An empty error class cycles through all error classes."""
     names = ("a", "b", "c")
     voter = node("v", slots=0, feature_level=2)
     cluster = fleet(voter, *(node(name, feature_level=2) for name in names), failures_before_hold=4)
@@ -136,7 +136,7 @@ def test_at_most_half_of_the_nodes_of_a_sort_are_held_back():
     cluster = fleet(*gpu_nodes, *others, node("v", slots=0, feature_level=2), failures_before_hold=2)
     for peer in ("g1", "g2", "a", "b", "c"):
         for n in range(6):
-            # Each of another config: nothing can be compared.
+            # Each item has a different config, so failures cannot be compared between nodes.
             work = f"{peer}-{n}"
             cluster.do(item(work, config=work, max_attempts=1))
             if not cluster.state.peers[peer].held_until_ms:

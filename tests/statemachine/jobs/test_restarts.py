@@ -1,4 +1,4 @@
-"""A program that failed and is started again on its node: one job, one fence, one attempt."""
+"""Restarting a failed program on its node keeps the same job, fencing token and attempt."""
 
 from __future__ import annotations
 

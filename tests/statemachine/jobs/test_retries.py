@@ -1,4 +1,4 @@
-"""Items whose jobs ended without a result: which ends use up an attempt, and when there is no other."""
+"""Retries after jobs without a result: which outcomes consume an attempt, and when retries stop."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_failure_that_says_nothing_about_the_item_gives_the_attempt_back(error
 
 
 def killed(cluster, times, exit_code=137, error_class="user", nodes="a"):
-    """Attempts of w1 that a signal ended, on one node after the other; the statuses of the item."""
+    """Kill jobs of `w1` with a signal on each node in turn, and return the item's statuses."""
     statuses = []
     for n in range(times):
         cluster.do(bound("w1", nodes[n % len(nodes)]), started("w1"))

@@ -1,4 +1,4 @@
-"""Where models come from: what is kept of their trainings, and how much."""
+"""Model provenance: the data recorded about each training job, and its size."""
 
 from __future__ import annotations
 

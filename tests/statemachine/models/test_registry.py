@@ -1,4 +1,4 @@
-"""Models: candidates become champions on evidence alone, and former champions can return."""
+"""Models: a candidate is promoted only with evidence, and a former champion can be restored."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def crowned(*names: str) -> Cluster:
 
 
 def passed(cluster: Cluster, gauntlet: str, candidate: str, against: str, pairs_won: int = 60) -> Evidence:
-    """A gauntlet that the candidate won, up to its accepting verdict; the evidence to promote it."""
+    """Play a gauntlet until it accepts the candidate, and return the evidence for the promotion."""
     work = f"eval-{gauntlet}"
     cluster.do(
         StartGauntlet(gauntlet, CONFIG, digest_of(candidate), participant(against)),

@@ -1,4 +1,4 @@
-"""Models that somebody keeps, and models that are made again."""
+"""Pinning models against deletion, and reproducing models."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ MODEL = digest_of("m")
 
 
 def cluster_with(*made, version=OLD):
-    """A cluster in which an item read the file `g`, and made these models with a version of the project."""
+    """Build a cluster in which an item read the file `g` and produced these models with the given code version."""
     cluster = given(RaiseFeatureLevel(3), node("a", slots=9), setting("retention", Retention(work_ms=MINUTE)))
     cluster.do(setting(f"template/{TEMPLATE}", Template(("run",), project="othello")), project(version))
     cluster.do(RegisterArtifact(version.digest, 5, "project", "", "a"))

@@ -1,4 +1,4 @@
-"""Peers: membership is explicit, liveness is one timeout table on the replicated clock."""
+"""Nodes: membership is explicit, and liveness follows one table of timeouts on the replicated clock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rented machines as the log knows them: whose names they have, and when an operator has to look."""
+"""Rented machines in the cluster state: ownership by name, and alerts that need an operator."""
 
 import pytest
 
@@ -17,7 +17,7 @@ CLUSTER = "5c0e1f7a99"
     ("name", "ours"),
     [
         (f"{stem_of(CLUSTER)}1f", True),
-        ("rented-1234abcd", True),  # as 0.2.0 called them
+        ("rented-1234abcd", True),  # The name format of release 0.2.0.
         (f"{stem_of('0000000000')}1f", False),
         ("gpu-7", False),
         (f"{stem_of(CLUSTER)}1f; rm", False),

@@ -1,4 +1,4 @@
-"""Work that takes the files of other work: it waits for them, gets them once, and says what was not made."""
+"""Work items that consume outputs of other items: waiting, receiving each file once, and missing outputs."""
 
 from __future__ import annotations
 

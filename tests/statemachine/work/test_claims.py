@@ -1,4 +1,4 @@
-"""Claims: workers that run items themselves take the best ones, and only once."""
+"""Claims: external workers get the best-ranked items, and each item is claimed only once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Items that depend on others: none waits for what can never come, and what has completed stays so."""
+"""Dependencies: no item waits for a dependency that can never complete, and a completed dependency stays completed."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_what_completed_is_kept_as_long_as_something_that_depends_on_it_may_run(
     cluster.do(claimed("c"), completed("first", outputs=(games_file("g", 10),)))
     cluster = cluster.restored() if twin else cluster
     cluster.after(3 * KEPT_MS)
-    # A file of it can still be taken, and a second attempt still finds it.
+    # The completed item's file can still be consumed, even by a second attempt.
     cluster.do(AddWork2("x", "export", depends_on=("first",), takes=(Take("games", "first"),)))
     assert cluster.state.work["x"].spec.inputs == (Input("games", digest_of("g")),)
     cluster.do(claimed("d", limit=2), failed("second"), completed("x", counts={}))

@@ -1,4 +1,4 @@
-"""Versions of a project: which one a job runs, what its files remember, and what is refused."""
+"""Code versions of a project: the version that a job runs, the version recorded on its files, and invalid input."""
 
 import pytest
 from msgspec import UNSET

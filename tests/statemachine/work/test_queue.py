@@ -1,4 +1,4 @@
-"""Work: the log is the queue. Adding is idempotent, ends are final, and every end has a reason."""
+"""The work queue in the Raft log: adding is idempotent, and terminal states are final and have a reason."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Audits: another node repeats an evaluation, once, with the same seed."""
+"""Audits: a second node repeats an evaluation once with the same seed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.state_machine import (
 
 
 def evaluated(permille: int = 1000, level: int = 2) -> Cluster:
-    """Two nodes, and an evaluation that a completed."""
+    """Build a cluster with two nodes and an evaluation that node `a` completed."""
     cluster = given(RaiseFeatureLevel(level), node("a"), node("b"), game_config())
     if level > 1:
         config = cluster.state.configs()[CONFIG]

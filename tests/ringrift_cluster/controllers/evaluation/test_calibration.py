@@ -1,4 +1,6 @@
-"""Tests with programs that count wins alone: what the opponent takes from itself is what an equal candidate takes."""
+"""Calibration for programs that report only wins: the opponent's score against itself is the score of an equal
+candidate.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,9 @@ CONFIG = "hex8_3p"
 
 
 class OneSided(Fleet):
-    """Its evaluations count the wins of their first player, who always has the best seat: an equal one takes half."""
+    """A fleet whose evaluations count the wins of the first player, who has the best seat and wins half at equal
+    strength.
+    """
 
     def __init__(self, strength: float, seats_a: int | str | None = None, level: int = 3) -> None:
         super().__init__(peers=2, slots=2, level=level)
@@ -46,7 +50,7 @@ class OneSided(Fleet):
         return CompleteJob(job.job, job.fence, counts=counts, match=match)
 
     def first_verdict(self) -> GauntletStatus:
-        """Of a test against the champion."""
+        """Run until a gating match against the champion finishes, and return its status."""
         for _ in range(600):
             self.turn()
             for test in self.state.gauntlets.values():

@@ -1,4 +1,4 @@
-"""Plans of matches on the leader: from pairings to evaluations, to forfeits, to an end."""
+"""Match plans on the leader: pairings, evaluations, forfeits and completion."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def first_named_wins(spec: AddWork) -> MatchResult:
 
 
 def play(cluster: Cluster, result: Callable[[AddWork], MatchResult] = first_named_wins) -> int:
-    """Play what waits until nothing does; returns how many evaluations that took."""
+    """Play pending evaluations until none remain, and return their number."""
     count = 0
     while found := waiting(decided(cluster)):
         for spec in found:
@@ -130,7 +130,7 @@ def test_a_new_leader_goes_on_in_the_middle_of_a_round() -> None:
 
 
 def give_up(cluster: Cluster, work: str, error: str) -> None:
-    """The evaluation fails on three nodes."""
+    """Fail the evaluation on three nodes."""
     for number in range(3):
         name = f"bad{number}"
         if name not in cluster.state.peers:

@@ -1,4 +1,4 @@
-"""What is said of branches, by the values that it is read from."""
+"""Reported results of experiment branches, computed from given champions, games and machine time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.support.state_machine import digest_of, participant
 GAME = "hex8_2p"
 STAGE = Stage("play")
 CONFIG = GameConfig(STAGE, Selfplay(STAGE), Training(STAGE), Gate(STAGE))
-#: the parent had used so much when its branches began
+#: Machine hours that the parent had used when its branches started.
 BEGAN = 10
 
 
@@ -47,8 +47,12 @@ def branch(name: str, **more: Any) -> Branch:
 
 
 def family(branches: Iterable[Branch], champions: str, met: str, ends: str = "", **more: Any) -> Family:
-    """Champions are `slow:12:a`, a model that the branch had from 12 hours on; of pairs that met
-    `a-b:30-10` is how often each won; `slow:20` is what a config has used in all, 50 hours if it is not named."""
+    """Build a family of branches from compact descriptions.
+
+    In `champions`, `slow:12:a` means that model `a` was the champion of branch `slow` from hour 12. In `met`,
+    `a-b:30-10` gives the wins of each player. In `ends`, `slow:20` gives the total machine hours of a config (default:
+    50).
+    """
     rows = list(branches)
     models, last = {}, {row.branch: row.model for row in rows}
     for number, text in enumerate(f":0:first {champions}".split()):
@@ -82,7 +86,7 @@ def read(found: Family, name: str = "slow") -> tuple[list[Reading], str]:
 
 
 def test_champions_are_compared_where_both_had_used_as_much() -> None:
-    """The parent went on to 50 hours and has a better champion by now."""
+    """The parent has since run for 50 hours and has a better champion."""
     found = family(
         [branch("slow")], "slow:15:ours :14:theirs :45:later", "ours-theirs:80-20 later-ours:90-10", "slow:30"
     )
@@ -132,7 +136,7 @@ def test_one_without_a_champion_says_that_it_has_none() -> None:
 
 
 def test_at_equal_cost_others_may_be_compared() -> None:
-    """All machines have a price, and the branch ran on dearer ones."""
+    """Every machine has a price, and the branch ran on more expensive machines."""
     found = family([branch("slow")], "slow:15:ours :14:early :30:late", "ours-early:80-20 late-ours:70-30", priced=True)
     assert [one.at for one in read(found)[0]] == ["machine time"]
     key = f"{GAME}.slow"
@@ -144,7 +148,7 @@ def test_at_equal_cost_others_may_be_compared() -> None:
 
 @pytest.fixture
 def several() -> Family:
-    """Three runs of each, of which the changed ones win nine in ten games against the others."""
+    """Build three runs per setting, where the changed runs win 90 % of their games against the others."""
     runs = [branch(f"fast-{n}", group="fast") for n in (1, 2, 3)]
     runs += [branch(f"fast-control-{n}", group="fast", control=True) for n in (1, 2, 3)]
     champions = " ".join(f"fast-{n}:12:ours{n} fast-control-{n}:12:theirs{n}" for n in (1, 2, 3))

@@ -1,4 +1,4 @@
-"""Branches in the loop: what they get of the machines, how they meet their parent, and when they end."""
+"""Experiment branches in the pipeline: their machine share, matches against the parent, and termination."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CHANGES = {"training.stage.params.learning_rate": '"3e-4"'}
 
 
 def learning(*specs, peers=4):
-    """A fleet whose games have champions, with branches of one of them."""
+    """Build a fleet whose game configs have champions, and start branches of one config."""
     fleet = Fleet(peers=peers)
     while len(fleet.state.index.champions) < 3 or fleet.state.totals[GAME].games == 0:
         fleet.turn()
@@ -60,7 +60,7 @@ def test_the_champions_of_a_branch_meet_those_of_its_parent():
     fleet = learning(BranchSpec(SLOW, GAME, "slow", CHANGES), peers=8)
 
     def met():
-        """Pairs that no test of a candidate brought together."""
+        """Return the pairs that played each other outside gating matches."""
         ours, theirs = (set(queries.champions(fleet.state, key)) for key in (SLOW, GAME))
         tested = {(g.spec.candidate, model_of(g.spec.opponent)) for g in fleet.state.gauntlets.values()}
         pairs = [(model_of(row.a), model_of(row.b)) for row in fleet.state.standings.values()]
@@ -88,7 +88,7 @@ def test_a_branch_ends_when_its_machine_time_is_used():
 
 
 def fail(fleet, *configs):
-    """One turn in which the selfplay of some configs fails."""
+    """Run one turn in which self-play fails for the given configs."""
     fleet.decide()
     for job in fleet.live():
         if job.config in configs and job.work_type == "selfplay":

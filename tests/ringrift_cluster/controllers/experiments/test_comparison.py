@@ -1,4 +1,4 @@
-"""What is said about branches whose true strength is known: bounds by property, rates by simulation."""
+"""Comparison of branches with known true strength: property tests for bounds, and simulations for error rates."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from statemachine.tallies import ConfigResults
 from statemachine.types import Tally
 from tests.support.messages import numbers_in
 
-#: the standard error of a rating after 600 games
+#: Standard error of a rating after 600 games.
 RATING = 14.0
 CASES = 1_000
 
@@ -36,20 +36,20 @@ some_runs = st.lists(elos, min_size=1, max_size=6)
 
 
 def rates(compare: Callable[[np.random.Generator], Comparison], cases: int = CASES) -> dict[str, float]:
-    """The shares of the verdicts over many cases."""
+    """Return the frequency of each verdict over many simulated cases."""
     rng = np.random.default_rng(1)
     found = Counter(compare(rng).verdict for _ in range(cases))
     return {verdict: count / cases for verdict, count in found.items()}
 
 
 def runs_of(rng: np.random.Generator, count: int, spread: float, elo: float = 0.0) -> list[float]:
-    """The numbers of so many runs of one setting, as they are rated."""
+    """Simulate the measured ratings of `count` runs with the same settings."""
     numbers: list[float] = rng.normal(elo, math.hypot(spread, RATING), count).tolist()
     return numbers
 
 
 def check(found: Comparison) -> None:
-    """A verdict holds for the whole interval."""
+    """Check that the verdict holds for the whole confidence interval."""
     better, worse = found.low > 0, found.high < 0
     assert found.verdict == ("better" if better else "worse" if worse else "undecided")
     assert found.low <= found.difference <= found.high
@@ -84,7 +84,7 @@ def test_no_point_of_an_interval_is_called_better_and_one_run_decides_nothing(
 
 
 def test_at_most_one_in_twenty_equal_champions_is_called_stronger() -> None:
-    """As they are rated: by 400 games between the two, and fewer that tie them to a baseline through a weaker model."""
+    """Ratings use 400 games between the champions, and fewer that link them to a baseline via a weaker model."""
     old, ours, theirs = (f"{name}@{'0' * 64}" for name in "abc")
 
     def meeting(rng: np.random.Generator, a: str, b: str, games: int, elo: float) -> PairStanding:

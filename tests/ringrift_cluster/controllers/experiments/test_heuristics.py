@@ -1,4 +1,4 @@
-"""Weights of a heuristic in virtual time: they are searched, tested, and given to selfplay when they won."""
+"""Heuristic weights in simulated time: they are searched for, tested, and used in self-play if they win."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SPACE = heuristic_weights.KNOWN["executors.workloads.evaluation"]
 
 
 class Tuning(fleet.Fleet):
-    """A fleet whose heuristic wins by its weight `block`, and whose selfplay it plays."""
+    """A fleet whose self-play uses a heuristic, and the strength of that heuristic depends on the weight `block`."""
 
     def __init__(self, *, better: bool) -> None:
         super().__init__(peers=2, slots=8, score=lambda work: 3 if better or not work.startswith("heuristic-") else 1)
@@ -35,7 +35,7 @@ class Tuning(fleet.Fleet):
             self.apply(setting(f"config/{key}", changed))
 
     def search(self, name: str) -> str:
-        """Have a search find weights; returns the digest of their file."""
+        """Run a search for weights, and return the digest of the weights file."""
         evaluation = evaluation_of(self.state, KEY, 40)
         (done,) = self.apply(StartSearch(name, SPACE, evaluation, "score", True, generations=2))
         assert isinstance(done, Done), done
@@ -62,7 +62,7 @@ class Tuning(fleet.Fleet):
         return CompleteJob(job.job, job.fence, {"wins": won, "losses": 30 - won, "draws": 10})
 
     def weights_of_selfplay(self) -> set[str]:
-        """The weights that the selfplay items have which are queued from now on."""
+        """Return the weights used by newly queued self-play items."""
         before = set(self.state.work)
         while not (new := [w for w in set(self.state.work) - before if w.startswith(f"selfplay-{KEY}-")]):
             self.turn()

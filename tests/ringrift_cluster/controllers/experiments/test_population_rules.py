@@ -1,4 +1,4 @@
-"""Populations: ranges by property, and who is replaced in simulated rounds, read by the product's ratings."""
+"""Population-based training: property tests for ranges, and member replacement in simulated, rated rounds."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ ENDS = st.floats(1e-12, 1e12) | st.integers(1, 10**9)
 
 
 def round_of(strengths: list[float], rng: Random) -> dict[str, tuple[float, float]]:
-    """What a round's games say of members of these strengths: everybody meets everybody else equally often."""
+    """Simulate a round robin between members of the given strengths, and return their ratings."""
     games = games_of_round(len(strengths)) // (len(strengths) - 1)
     rows = []
     for a, strong in enumerate(strengths):
@@ -128,7 +128,7 @@ def test_a_value_that_is_no_number_is_drawn_anew() -> None:
     assert {vary(one, "auto", Random(seed)) for seed in range(60)} == set("2345678")
 
 
-#: each invalid range, and a valid one that differs only in the mistake
+#: Pairs of an invalid range and a valid range that differ only in the mistake.
 INVALID_RANGES = {
     "1e-4": "1e-4..1e-2",
     "x..3": "1..3",

@@ -1,4 +1,4 @@
-"""Populations in virtual time: the real policies, and models whose strengths are made up."""
+"""Population-based training in simulated time, with the real controllers and synthetic model strengths."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from tests.statemachine.experiments import test_populations as rules
 from tests.support.learners import GAME, NAME, RATE, TURN_MS, Learners
 from tests.support.state_machine import bound, digest_of, item, started
 
-#: of a run, or of a population in all
+#: Machine time budget of a single run or of a whole population.
 MACHINE_MS = 500 * TURN_MS
 
 
 def single(seed: int, rate: float) -> float:
-    """How strong one run becomes with a learning rate that stays."""
+    """Return the final Elo rating of a single run with a constant learning rate."""
     fleet = Learners(seed, rate=rate)
     begin = fleet.state.totals[GAME].spent.machine_ms
     while fleet.state.totals[GAME].spent.machine_ms - begin < MACHINE_MS:

@@ -1,4 +1,4 @@
-"""Searches in virtual time: the real policies and the real optimizer, on machines that only pretend."""
+"""Searches in simulated time, with the real controllers and optimizer on simulated machines."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ def rosenbrock(x: Sequence[float]) -> float:
 
 
 def noisy(x: Sequence[float]) -> float:
-    """The sphere with up to 5 % of noise, the same wherever a point is evaluated."""
+    """Evaluate the sphere function with up to 5 % noise that is deterministic for each point."""
     return sphere(x) * (1 + zlib.crc32(repr(x).encode()) / 2**32 / 20)
 
 
 def alone(function: Function, dimensions: int, target: float, seed: int) -> tuple[int, float]:
-    """The evaluations that the library needs in one loop, and the best value."""
+    """Run the optimizer library directly, and return its number of evaluations and best value."""
     optimizer = CatCMAwM(
         x_space=[[0.0, 1.0]] * dimensions, mean=np.full(dimensions, 0.5), sigma=0.25, cov=np.eye(dimensions)
     )
@@ -70,7 +70,7 @@ class Searching(fleet.Fleet):
     def __init__(self, function: Function, **search: object) -> None:
         super().__init__(peers=2, slots=8)
         self.function = function
-        # Nothing else is learnt here, which saves most of the time.
+        # Disabling the training pipelines saves most of the test's run time.
         idle = [setting(f"config/{key}", replace(one, enabled=False)) for key, one in self.state.configs().items()]
         self.apply(template("probe"), *idle)
         evaluation = AddWork("any", "search", template="probe", priority=90, params={"games": "5"})
@@ -102,7 +102,7 @@ class Searching(fleet.Fleet):
 
 
 class Troubled(Searching):
-    """Leaders die again and again: what one decided is lost, or decided once more by the next one."""
+    """A fleet with repeated leader failovers, in which decisions are lost or repeated by the next leader."""
 
     rng = random.Random(5)
 

@@ -1,4 +1,4 @@
-"""Hung jobs are stopped with their evidence; below feature level 2, nodes are let go of when most are held back."""
+"""Hung jobs are stopped with evidence. Below feature level 2, nodes are released when most are quarantined."""
 
 from __future__ import annotations
 

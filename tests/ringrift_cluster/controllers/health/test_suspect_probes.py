@@ -1,4 +1,4 @@
-"""The probe of a suspect, as the leader's loop makes it."""
+"""The leader's probes of suspect nodes."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ def suspected(*helpers: str) -> MemoryReplica:
 
 
 async def probed(replica: MemoryReplica, while_asked: Callable[[], None], cut: str = "", deaf: str = "") -> list[str]:
-    """Let the loop look after the suspect once; `while_asked` happens before anybody answers.
+    """Run one round of the liveness controller, and return the hosts that the leader contacted.
 
-    The suspect is `cut` off from that node, and answers the others. `deaf` is a helper that answers nobody. Returns
-    the hosts that the leader has asked.
+    `while_asked` is called before each response. `cut` is the node that cannot reach the suspect node. `deaf` is a
+    helper node whose requests time out.
     """
     asked = []
 

@@ -1,7 +1,9 @@
-"""What the seeded gates decide about players of known strength: thousands of simulated tests, read by the product.
+"""Error rates of the default gates, measured by simulating thousands of gating matches between players of known
+strength.
 
-A test is looked at after each evaluation, has the floor of its gate, and goes on after its cap. Of a pair of games one
-begins with an advantage that differs from opening to opening; with more players each game is independent.
+A gating match is checked after each evaluation, respects the gate's minimum number of games, and continues past the
+maximum. In a two-player pair of games, one game starts with an advantage that varies by opening. With more players,
+games are independent.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ def config_of(profile: str, key: str) -> GameConfig:
 
 
 def open_test(config: GameConfig) -> Gauntlet:
-    """An open test as the policy starts it."""
+    """Build a running gating match as the controller would start it."""
     gate = config.gate
     spec = StartGauntlet(
         "g",
@@ -53,7 +55,7 @@ def open_test(config: GameConfig) -> Gauntlet:
 
 
 def evaluations(rng: np.random.Generator, config: GameConfig, elo: float, runs: int) -> Histograms:
-    """One evaluation in each of many tests: how many groups brought how many half points."""
+    """Simulate one evaluation for each of `runs` gating matches, and return histograms of half points per group."""
     shape = (runs, config.gate.groups_per_job)
     n = config.players
     if n == 2:
@@ -72,7 +74,7 @@ def evaluations(rng: np.random.Generator, config: GameConfig, elo: float, runs: 
 
 
 def watch_of(config: GameConfig) -> Gauntlet:
-    """The test of a new champion against the one before it."""
+    """Build the regression check of a new champion against the previous champion."""
     gate, test = config.gate, open_test(config)
     floor = min(gate.floor_games, gate.watch_games)
     bounds = {"elo0": gate.elo0 - gate.elo1, "elo1": 0, "floor_games": floor, "cap_games": gate.watch_games}
@@ -86,12 +88,12 @@ def read(test: Gauntlet, config: GameConfig, histogram: Histograms) -> SprtReadi
 
 
 def endless(test: Gauntlet) -> Gauntlet:
-    """A test that goes on whenever it reaches its cap."""
+    """Return a copy of the gating match whose game limit is effectively removed."""
     return replace(test, spec=replace(test.spec, cap_games=10**6))
 
 
 def verdicts(config: GameConfig, test: Gauntlet, elo: float, runs: int = 2_000) -> dict[str, float]:
-    """The shares of tests that accept and reject a candidate which is so much stronger."""
+    """Return the fractions of gating matches that accept and reject a candidate that is `elo` points stronger."""
     rng = np.random.default_rng(1)
     sums = np.zeros((runs, 2 * group_games(config) + 1), np.int64)
     found: Counter[str] = Counter()
@@ -127,9 +129,9 @@ def test_a_champion_that_is_weaker_loses_its_place_and_one_that_is_as_strong_kee
 
 
 def strength_after(config: GameConfig, candidates: int, keeps: bool, rng: np.random.Generator) -> float:
-    """The champion's strength when each training adds 10 +- 10 Elo to the model that it starts from.
+    """Return the champion's strength when each training job adds 10 +- 10 Elo to its initial model.
 
-    With `keeps` that is the newest one, unless it took less than half of the points from the champion.
+    With `keeps`, the initial model is the newest model, unless that model scored below 50 % against the champion.
     """
     champion = parent = 0.0
     test = endless(open_test(config))

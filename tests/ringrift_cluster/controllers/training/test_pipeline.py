@@ -1,4 +1,4 @@
-"""The loop as a whole: real policies, the real state machine, executors that only pretend."""
+"""The whole training pipeline, with the real controllers and state machine and simulated executors."""
 
 from __future__ import annotations
 
@@ -81,10 +81,10 @@ def test_evaluations_that_fail_promote_nobody_and_hold_nothing_up() -> None:
 
 
 def test_every_champion_gets_a_rating_against_the_pinned_baseline() -> None:
-    fleet = Fleet(peers=6)  # ratings have what the tests of candidates leave
+    fleet = Fleet(peers=6)  # Rating games use only the capacity that gating matches leave free.
 
     def rated(key: str) -> int:
-        """Players of a config that have all their games against the baseline."""
+        """Count the players of a config that have completed their games against the baseline."""
         config = fleet.state.configs()[key]
         rows = [s for s in fleet.state.standings.values() if s.config == key and "random" in (s.a, s.b)]
         return sum(sum(t.games for t in row.tally) >= config.gate.baseline_games for row in rows)

@@ -1,4 +1,4 @@
-"""The loop after a mess: nodes die with their files, operators do what operators do, and then it goes on by itself."""
+"""The pipeline recovers automatically after node failures, lost files and random operator actions."""
 
 from __future__ import annotations
 
@@ -26,12 +26,14 @@ from statemachine.work import availability
 from tests.support.fleet import Fleet
 
 NODES = ("node-0", "node-1", "node-2")
-#: an operator looks after lost champions so often, in turns of 2 s
+#: Interval at which the operator restores lost champions, in turns of 2 s.
 ROUND = 50
 
 
 class Mess:
-    """Three nodes, of which one is always left; a file is on the node that made it until it is copied."""
+    """Three nodes, at least one of which is always alive. A file exists only on the node that created it until it is
+    copied.
+    """
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
@@ -47,7 +49,7 @@ class Mess:
         return self.rng.choice(sorted(names))
 
     def turn(self, works: float, copies: float, step_ms: int) -> None:
-        """The policies decide; each job ends with probability `works`, each file is copied with `copies`."""
+        """Run the controllers. Each job finishes with probability `works`, and each file is copied with `copies`."""
         fleet = self.fleet
         fleet.decide()
         for name in sorted(self.alive):
@@ -64,7 +66,7 @@ class Mess:
         fleet.apply(RecordHeartbeats(beats), step_ms=step_ms)
 
     def befall(self) -> None:
-        """Something happens, or nothing."""
+        """Inject a random event, or do nothing."""
         fleet, state, config = self.fleet, self.fleet.state, self.some(self.fleet.state.configs())
         dead = set(NODES) - self.alive
         chance = self.rng.random()
@@ -91,7 +93,7 @@ class Mess:
             self.operate(config)
 
     def operate(self, config: str) -> None:
-        """An operator does something, sensible or not."""
+        """Perform a random operator action, which may be a mistake."""
         state, rng = self.fleet.state, self.rng
         number, champion = state.cluster.seq, queries.champion(state, config)
         models = [digest for _, digest in state.index.models.get(config, ())]
@@ -122,7 +124,7 @@ class Mess:
         self.fleet.apply(ChangeSetting(f"config/{config}", settings_codec.encode(replace(known, enabled=enabled))))
 
     def mend_champions(self) -> None:
-        """What an operator does on the alarm: go back to a former champion, or else bring the file."""
+        """Respond to the alert as an operator would: roll back to a former champion if possible, or upload the file."""
         state = self.fleet.state
         for config, lost in list(state.index.champions.items()):
             if not availability.unserved(state, lost):

@@ -1,4 +1,4 @@
-"""Gauntlets and ratings when files are lost, tests end, and rows are forgotten."""
+"""Gauntlets and ratings when files are lost, gating matches finish, and records expire."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ OLD, CHAMPION, CANDIDATE = digest_of("old"), digest_of("champion"), digest_of("c
 
 
 def league() -> Cluster:
-    """A former champion on node a, the champion on b, a candidate on c."""
+    """Build a cluster with a former champion on node `a`, the champion on `b`, and a candidate on `c`."""
     cluster = given(template(), game_config(), node("a"), node("b"), node("c"))
     for name, holder in (("old", "a"), ("champion", "b"), ("candidate", "c")):
         cluster.do(*trained(name), DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), holder))
@@ -58,7 +58,7 @@ def league() -> Cluster:
 
 
 def decided(cluster: Cluster) -> Cluster:
-    """Let the policy decide until it has nothing more to say."""
+    """Run the controller until it proposes no more commands."""
     while commands := run_gauntlets(cluster.state):
         cluster.do(*commands)
     return cluster
@@ -141,7 +141,7 @@ def test_a_rating_that_waits_for_a_lost_champion_is_taken_back() -> None:
 
 
 def league_of(*candidates: str) -> Cluster:
-    """A champion and candidates, all of whose files node a has."""
+    """Build a cluster with a champion and candidates, all stored on node `a`."""
     quick = setting("timing", st.Timing(backoff_ms=1_000, backoff_cap_ms=1_000))
     cluster = given(RaiseFeatureLevel(2), quick, template(), game_config(), node("a"))
     cluster.do(setting("controller/validation", st.Controller(enabled=False)))
@@ -152,7 +152,7 @@ def league_of(*candidates: str) -> Cluster:
 
 
 def fail_all(cluster: Cluster, error: str = "no such option --bord") -> str:
-    """Let every evaluation fail until a test is abandoned; answers whose it was."""
+    """Fail every evaluation until a gating match is abandoned, and return its candidate."""
     running = next(row.spec for row in cluster.state.gauntlets.values() if row.status == "running")
     while cluster.state.gauntlets[running.gauntlet].status == "running":
         for spec in waiting(cluster):
@@ -277,7 +277,7 @@ def test_an_undecided_candidate_makes_way_and_is_tested_further_with_what_it_has
     cluster.do(setting(key, replace(config, gate=replace(config.gate, floor_games=100, cap_games=100))))
 
     def play(**share: int) -> None:
-        """Play the running test to its end; of 25 pairs each, so many."""
+        """Play the running gating match to its end, with `share` as the outcomes of every 25 pairs."""
         while active := running(decided(cluster)):
             for spec in waiting(cluster):
                 us = f"{active[0]}@policy-only"

@@ -1,4 +1,4 @@
-"""A new champion is watched, and gives its place back once when it loses to the one before it."""
+"""The regression check rolls back a new champion once if it loses to the previous champion."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.fleet import Fleet
 from tests.support.messages import numbers_in
 
 KEY = "connect4_2p"
-#: watches have what selfplay leaves that a training needs
+#: Regression checks use only the capacity left over by the self-play that training needs.
 WIDE = 8
 
 
@@ -28,7 +28,7 @@ def watches(fleet: Fleet) -> list[str]:
 
 
 def weak_once(fleet: Fleet) -> str:
-    """Let the first promoted model lose to the untrained one, until that is champion again; answers the loser."""
+    """Run until the first promoted model is rolled back to the untrained model, and return the model that lost."""
     while not rollbacks(fleet):
         fleet.turn()
     return rollbacks(fleet)[0].detail["previous"]
@@ -47,7 +47,7 @@ def test_a_champion_that_loses_to_the_one_before_it_gives_its_place_back_once() 
     assert fleet.state.models[loser].status is ModelStatus.FORMER
     assert len(rollbacks(fleet)) == 1
     assert fleet.state.totals[KEY].promotions > 1, "later models are promoted"
-    # The two met with another result before, on other nodes, so those seem to differ too.
+    # The two models had a different result earlier on other nodes, so those nodes may appear to deviate.
     assert {alarm.kind for alarm in alarms(fleet.state)} <= {"deviating_nodes"}
     assert fleet.refused == []
 

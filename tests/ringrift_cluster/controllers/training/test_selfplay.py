@@ -1,4 +1,4 @@
-"""Population: which selfplay is made, with which model, and that no config is left without."""
+"""The self-play controller: which items it queues, which model they use, and that no config is starved."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ BY_HAND = Evidence("operator", note="by hand")
 
 
 def promoted() -> Cluster:
-    """Its champion is `new`, its former one `old`; node a holds the one, node b the other."""
+    """Build a cluster with the champion `new` and the former champion `old`, stored separately on nodes `a` and `b`."""
     cluster = given(template(), game_config(), node("a"), node("b"), *trained("old"), *trained("new"))
     for digest, holder in ((OLD, "a"), (NEW, "b")):
         cluster.do(DropHolder(digest, "trainer"), AddHolder(digest, holder))
@@ -67,7 +67,7 @@ def test_a_config_plays_until_its_champion_has_the_rating_that_is_asked_for(targ
 
 
 def models_of_the_stock(cluster: Cluster) -> list[str]:
-    """After a look of the policy: the models that its items wait with."""
+    """Run the controller once, and return the models of its pending items."""
     for command in queue_selfplay(cluster.state):
         cluster.do(command)
     group = cluster.state.index.group("selfplay", CONFIG)

@@ -1,4 +1,4 @@
-"""Training: on what, from what, and that none waits for ever."""
+"""The training controller: choice of games and initial model, and that no training job waits indefinitely."""
 
 from __future__ import annotations
 
@@ -46,12 +46,14 @@ GAMES = 600
 
 
 def moved(name: str, to: str) -> list[Command]:
-    """A file that somebody else has made is on this holder alone."""
+    """Return commands that move an existing file so that only the holder `to` stores it."""
     return [DropHolder(digest_of(name), "trainer"), AddHolder(digest_of(name), to)]
 
 
 def played(*shards: tuple[str, str], level: int = 2) -> Cluster:
-    """A champion `m` on node a, and files of 600 games each with the node that made and holds them."""
+    """Build a cluster with the champion `m` on node `a`, and files of 600 games, each stored on the node that produced
+    it.
+    """
     cluster = given(RaiseFeatureLevel(level), template(), game_config(), node("a"), node("b"))
     cluster.do(*trained("m"), *moved("m", "a"))
     cluster.do(PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial")))
@@ -68,7 +70,7 @@ def wanted(cluster: Cluster) -> AddWork:
 
 
 def inputs(command: AddWork) -> tuple[list[str], str]:
-    """The files it reads, and the model it goes on from."""
+    """Return the input files and the initial model of a training item."""
     files = [i.digest for i in command.inputs if i.name != "init"]
     return files, next((i.digest for i in command.inputs if i.name == "init"), "")
 
@@ -127,7 +129,7 @@ def test_a_training_goes_on_from_a_model_that_won_too_little_to_be_promoted_but_
 
 
 def test_a_training_does_not_go_on_from_a_candidate_that_could_not_play() -> None:
-    """It may be no model; whether its program is at fault is not known yet."""
+    """The file may not be a valid model, and it is not yet known whether the program is at fault."""
     cluster = played(("g0", "a"), ("g1", "a"))
     config = cluster.state.configs()[CONFIG]
     cluster.do(setting(f"config/{CONFIG}", replace(config, training=replace(config.training, max_candidates=9))))

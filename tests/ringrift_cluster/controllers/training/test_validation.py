@@ -1,4 +1,6 @@
-"""New models play a short match before their test: what cannot play is refused at once, whatever made it."""
+"""New models play a short baseline check before gating. A model that cannot play is rejected immediately, whatever its
+origin.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ def learning(**options: object) -> Fleet:
 
 
 def finish(fleet: Fleet, job: Job) -> None:
-    """Complete a job, unless it has to read the noise."""
+    """Complete a job, or fail it if its inputs include the corrupt model file."""
     if any(i.digest == NOISE for i in fleet.state.work[job.work].spec.inputs):
         error = "bad magic number"
         fleet.apply(ReportJob(job.job, job.fence, "running"), FailJob(job.job, job.fence, "user", error, 1))
@@ -153,7 +155,7 @@ def test_a_model_that_loses_to_random_play_is_refused_once_the_champion_beats_it
 
 
 def turns(fleet: Fleet, until: Callable[[], object] | None = None, *, failing: Collection[str] = (), most: int) -> None:
-    """Let the cluster work, until something holds; the programs of some work types always fail."""
+    """Run the cluster until the condition `until` holds. Jobs of the work types in `failing` always fail."""
     for _ in range(most):
         if until is not None and until():
             return
@@ -173,7 +175,7 @@ def failed_tests(fleet: Fleet) -> str:
 
 
 def refused(fleet: Fleet) -> list[Model]:
-    """Models that were rejected before any test."""
+    """Return the models that were rejected before any gating match."""
     return [m for m in fleet.state.models.values() if m.evidence is not None and m.evidence.kind == "validation"]
 
 
