@@ -1,4 +1,4 @@
-"""Entry point of `ringrift-node`: checks that our packages are imported, then runs the command."""
+"""Entry point of `ringrift-node`, which checks for package name conflicts and then runs the command."""
 
 from __future__ import annotations
 
@@ -10,51 +10,51 @@ from pathlib import Path
 
 from ringrift_cluster import __version__
 
-#: packages of this project whose names other distributions use as well
+#: Packages of this project whose names other distributions also use.
 PACKAGES = ("statemachine", "executors")
 
 
 def foreign_package(home: Path, name: str) -> str | None:
-    """The path from which a package is imported, if that is not the one beside this package; else None."""
+    """Return the path from which package `name` is imported if that path is outside `home`, otherwise None."""
     spec = importlib.util.find_spec(name)
     if spec is None:
         return "nowhere"
-    found = spec.origin or next(iter(spec.submodule_search_locations or ()), "")
-    return None if Path(found).resolve().is_relative_to(home.resolve() / name) else found
+    origin = spec.origin or next(iter(spec.submodule_search_locations or ()), "")
+    return None if Path(origin).resolve().is_relative_to(home.resolve() / name) else origin
 
 
 def main() -> None:
-    """Check that `statemachine` and `executors` are ours, then run the command line."""
+    """Check that `statemachine` and `executors` come from this distribution, then run the command line."""
     if "serve" in sys.argv[1:2]:
-        # A node survives the end of its terminal. With SIG_IGN its jobs would inherit that.
+        # A node must keep running when its terminal closes. SIG_IGN is avoided because jobs would inherit it.
         signal.signal(signal.SIGHUP, lambda *_: None)
     home = Path(__file__).parents[2]
     for name in PACKAGES:
-        where = foreign_package(home, name)
-        if where is not None:
+        origin = foreign_package(home, name)
+        if origin is not None:
             sys.stderr.write(
-                f"ringrift-node: the package {name!r} comes from {where} and not from {home / name}: another"
-                f" distribution of that name is in the way; uninstall it, or install ringrift-cluster into its own"
-                " virtual environment.\n"
+                f"ringrift-node: the package {name!r} is imported from {origin} instead of {home / name}, because"
+                " another distribution uses the same name. Uninstall that distribution, or install ringrift-cluster"
+                " into its own virtual environment.\n"
             )
             raise SystemExit(2)
     if sys.argv[1:] == ["--version"]:
-        # Scripts ask for it often, so it imports no commands.
+        # Scripts query the version often, so print it without importing the commands.
         sys.stdout.write(f"ringrift-cluster {__version__}\n")
         return
-    # httpx imports its own command line with rich and pygments when it finds them; a node would keep 6 MB for that.
+    # httpx imports its own CLI, with rich and pygments, if they are installed. That would cost each node 6 MB.
     sys.modules["httpx._main"] = None  # type: ignore[assignment]
-    # What is imported stays, so garbage is looked for only once the command runs.
+    # Imports create only long-lived objects, so garbage collection is disabled until the command runs.
     gc.disable()
     from ringrift_cluster.cli.app import run
 
     try:
         run()
     except RuntimeError as error:
-        # From `Path.expanduser`.
+        # `Path.expanduser` raises this error.
         if "home directory" not in str(error):
             raise
         sys.stderr.write(
-            "ringrift-node: a path begins with ~, and this user has no home directory; write it in full.\n"
+            "ringrift-node: cannot expand ~ in a path, because this user has no home directory; use an absolute path.\n"
         )
         raise SystemExit(2) from None

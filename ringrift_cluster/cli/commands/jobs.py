@@ -21,7 +21,7 @@ from ringrift_cluster.client import Client, ClientError, NotFound
 from ringrift_cluster.protocol.jobs import JobFilter, JobList, JobView
 from statemachine.schema.jobs import Job
 
-app = Group(help="Jobs. A job is one execution of a work item; `work cancel` stops it.")
+app = Group(help="List and inspect jobs. A job is one execution of a work item; `work cancel` stops it.")
 
 #: How long `logs --follow` waits for the rest of stderr after stdout has ended.
 STDERR_GRACE_S = 5.0
@@ -30,13 +30,13 @@ STDERR_GRACE_S = 5.0
 @app.command("list")
 def listing(
     call: CliCall,
-    ended: Annotated[bool, Option("--ended", help="Ended jobs too.")] = False,
-    node: Annotated[str, Option(help="Only jobs of this node.", names="node")] = "",
+    ended: Annotated[bool, Option("--ended", help="Include finished jobs.")] = False,
+    node: Annotated[str, Option(help="Show only the jobs on this node.", names="node")] = "",
     limit: Limit = 100,
 ) -> None:
     """List jobs and their nodes."""
-    found = call.client.jobs(JobFilter(ended=ended, peer=node, limit=limit))
-    call.emit(found, lambda value: _job_lines(value, call.client.raft_state().clock_ms, limit))
+    response = call.client.jobs(JobFilter(ended=ended, peer=node, limit=limit))
+    call.emit(response, lambda value: _job_lines(value, call.client.raft_state().clock_ms, limit))
 
 
 @app.command("show")
@@ -55,7 +55,7 @@ def _job_lines(value: JobList, clock_ms: int, limit: int) -> Iterable[Printable]
     yield jobs_table([*value.active_jobs, *value.ended_jobs], clock_ms)
     yield f"{value.active_total} running in the whole cluster"
     if value.next or len(value.active_jobs) >= limit:
-        yield "there is more: raise --limit"
+        yield "more results: increase --limit"
 
 
 def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
@@ -67,9 +67,9 @@ def jobs_table(rows: Iterable[Job], clock_ms: int) -> Printable:
 
 
 def _restarts(row: Job) -> str:
-    """How often the program of a job was restarted, and its last error."""
-    again = row.restarts
-    return f"restart {again.count} after {again.error_class}: {again.error}" if again else ""
+    """Describe how many times a job's program was restarted, and its last error."""
+    restarts = row.restarts
+    return f"restart {restarts.count} after {restarts.error_class}: {restarts.error}" if restarts else ""
 
 
 def _since(row: Job, clock_ms: int) -> str:
@@ -78,21 +78,23 @@ def _since(row: Job, clock_ms: int) -> str:
 
 
 def _job_of(client: Client, name: str) -> str:
-    """The last job of the item of this name, or the name itself. Exits with a sentence when the item has none yet."""
+    """Return the latest job of the work item `name`, or `name` if no such item exists. Exit if the item has no job."""
     try:
-        found = client.work(name)
+        item = client.work(name)
     except NotFound:
         return name
-    if not found.jobs:
-        raise fail(f"{name} has no job with a log: {found.why.sentence}.", EXIT_NOT_FOUND)
-    return found.jobs[0].job
+    if not item.jobs:
+        raise fail(f"{name} has no job with a log: {item.why.sentence}.", EXIT_NOT_FOUND)
+    return item.jobs[0].job
 
 
 def logs(
     call: CliCall,
     job_id: Annotated[str, Argument(help="A job, or a work item for its latest job.", names="item", ids="item")],
-    follow: Annotated[bool, Option("--follow", "-f", help="The whole log, and new text as it is written.")] = False,
-    tail: Annotated[int, Option(help="How many of the last lines.", min=0, max=100_000)] = 200,
+    follow: Annotated[
+        bool, Option("--follow", "-f", help="Print the complete log, then stream new output as it is written.")
+    ] = False,
+    tail: Annotated[int, Option(help="Number of lines to print from the end of the log.", min=0, max=100_000)] = 200,
     stream: Annotated[str, Option(help="Print only this stream: stdout, stderr or shim.")] = "",
 ) -> None:
     """Print the log of a job.

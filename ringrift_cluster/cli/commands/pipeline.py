@@ -1,4 +1,4 @@
-"""The command `pipeline`: what each stage of the loop does or waits for."""
+"""The `pipeline` command, which shows the status of each stage of the training pipeline."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from ringrift_cluster.protocol.pipeline import PipelineStatus
 
 
 def pipeline(
-    call: CliCall, config: Annotated[str, Argument(help="Only this game config.", names="config")] = ""
+    call: CliCall, config: Annotated[str, Argument(help="Show only this game config.", names="config")] = ""
 ) -> None:
-    """Show what each stage of the loop does or waits for."""
-    found = call.client.pipeline()
-    shown = PipelineStatus([one for one in found.configs if config in ("", one.config)])
-    if config and not shown.configs:
-        known = known_names(config, [one.config for one in found.configs])
-        raise fail(f"no game config {config!r} has settings{known}." if known else f"{NO_CONFIGS}.", EXIT_NOT_FOUND)
-    call.emit(shown, lambda value: _lines(value, call.client.status().branches))
+    """Show the status of each training pipeline stage."""
+    status = call.client.pipeline()
+    selected = PipelineStatus([row for row in status.configs if config in ("", row.config)])
+    if config and not selected.configs:
+        suggestions = known_names(config, [row.config for row in status.configs])
+        raise fail(f"unknown game config {config!r}{suggestions}." if suggestions else f"{NO_CONFIGS}.", EXIT_NOT_FOUND)
+    call.emit(selected, lambda value: _lines(value, call.client.status().branches))
 
 
 def _lines(value: PipelineStatus, branches: Branches) -> Iterable[Printable]:
@@ -32,8 +32,8 @@ def _lines(value: PipelineStatus, branches: Branches) -> Iterable[Printable]:
     yield Table(
         ["config", "stage", "running", "pending", "state"],
         (
-            [called(one.config, branches), s.stage, s.running, s.pending, s.state]
-            for one in beside_parents(value.configs, lambda one: one.config, branches)
-            for s in one.stages
+            [called(row.config, branches), stage.stage, stage.running, stage.pending, stage.state]
+            for row in beside_parents(value.configs, lambda row: row.config, branches)
+            for stage in row.stages
         ),
     )

@@ -1,4 +1,4 @@
-"""`ringrift-node games play`: a game against a model in a terminal."""
+"""The `games play` command, an interactive game against a model in the terminal."""
 
 from __future__ import annotations
 
@@ -16,22 +16,27 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.client import Client, Unavailable
 from ringrift_cluster.protocol.games import Played
 
-#: moves that are named before each one
+#: Maximum number of legal moves listed before each prompt.
 SHOWN_MOVES = 24
-WORDS = "`back` takes your last move back, `hint` says what the model would play, `new` begins again, `quit` ends"
+WORDS = "`back` undoes your last move, `hint` shows the model's choice, `new` starts a new game, `quit` exits"
 
 
 def play(
     call: CliCall,
     config: Config,
-    model: Annotated[str, Argument(help="Champion, g12, or the first digits of a sha256.", names="model")] = "champion",
-    player: Annotated[int, Option(help="Which player you are; 1 begins.", min=1, max=9)] = 1,
+    model: Annotated[
+        str, Argument(help="The opponent: champion, a generation such as g12, or a digest prefix.", names="model")
+    ] = "champion",
+    player: Annotated[int, Option(help="Your player number. Player 1 moves first.", min=1, max=9)] = 1,
 ) -> None:
-    """Play against a model. With --json the whole game is printed at its end."""
+    """Play against a model in the terminal.
+
+    With --json, the complete game is printed when it ends.
+    """
     game = _Game(call.client, config, model, player, quiet=call.as_json)
     try:
         game.play()
-    except click.Abort:  # the end of the input, or Ctrl-C
+    except click.Abort:  # End of input, or Ctrl-C.
         print_text("", err=True)
     call.emit(msgspec.structs.replace(game.now, positions=tuple(game.seen)), lambda _: [])
 
@@ -43,12 +48,12 @@ class _Game:
         self._model = model
         self._player = player
         self._quiet = quiet
-        #: the last answer, and all positions up to its last one
+        #: The latest server response, and all positions of the game so far.
         self.now = self._ask([])
         self.seen: list[Turn] = [*self.now.positions]
 
     def play(self) -> None:
-        """Until the game is over, or the person ends it. Raises Abort."""
+        """Play until the game is over or the user quits. Raises Abort on Ctrl-C or end of input."""
         self._say(f"You are player {self._player} against {self.now.config} {self.now.name}; {WORDS}.")
         while True:
             self._say("", *self._board())
@@ -64,22 +69,22 @@ class _Game:
     def _possible(self) -> dict[str, tuple[tuple[int, int], ...]]:
         return self.now.positions[-1].moves
 
-    def _do(self, word: str) -> None:
+    def _do(self, entry: str) -> None:
         turn = self.now.positions[-1]
-        if word in turn.moves:
-            found = self._ask([*self.now.moves, word])
-            self.seen[-1] = msgspec.structs.replace(turn, move=turn.moves[word], text=word)
-            self.seen += found.positions
-            self.now = found
-        elif word == "hint":
+        if entry in turn.moves:
+            response = self._ask([*self.now.moves, entry])
+            self.seen[-1] = msgspec.structs.replace(turn, move=turn.moves[entry], text=entry)
+            self.seen += response.positions
+            self.now = response
+        elif entry == "hint":
             self._say(f"{self.now.name} would play {turn.choice}")
-        elif word in ("back", "new"):
-            own = [at for at, one in enumerate(self.seen[:-1]) if one.player == self._player]
-            keep = own[-1] if own and word == "back" else 0
+        elif entry in ("back", "new"):
+            user_turns = [index for index, position in enumerate(self.seen[:-1]) if position.player == self._player]
+            keep = user_turns[-1] if user_turns and entry == "back" else 0
             self.now = self._ask(self.now.moves[:keep])
             self.seen = [*self.seen[:keep], *self.now.positions]
         else:
-            self._say(f"{word!r} is not possible; {self._choices(len(turn.moves))}, or: {WORDS}")
+            self._say(f"{entry!r} is not a legal move; {self._choices(len(turn.moves))}. Commands: {WORDS}")
 
     def _ask(self, moves: list[str]) -> Played:
         while True:
@@ -88,24 +93,24 @@ class _Game:
             except Unavailable as error:
                 if error.code != "saturated":
                     raise
-                # It thinks for longer than one request is repeated.
+                # The model needs longer than the client's retry period, so send the request again.
 
     def _board(self) -> Iterable[str]:
-        now = self.now.positions[-1]
+        position = self.now.positions[-1]
         if len(self.seen) > 1:
-            before = self.seen[-2]
-            yield f"player {before.player} played {before.text or 'in [ ]'}"
-            now = msgspec.structs.replace(now, move=before.move[-1:])
-        yield from positions.as_text(now)
-        if now.value and now.moves:
-            yield "expected: " + ", ".join(f"{score:.0%} player {n}" for n, score in enumerate(now.value, 1))
-        if now.moves:
+            previous = self.seen[-2]
+            yield f"player {previous.player} played {previous.text or 'in [ ]'}"
+            position = msgspec.structs.replace(position, move=previous.move[-1:])
+        yield from positions.as_text(position)
+        if position.value and position.moves:
+            yield "expected score: " + ", ".join(f"player {n} {score:.0%}" for n, score in enumerate(position.value, 1))
+        if position.moves:
             yield self._choices(SHOWN_MOVES)
 
-    def _choices(self, most: int) -> str:
+    def _choices(self, limit: int) -> str:
         names = [*self._possible]
-        more = f" and {len(names) - most} more" if len(names) > most else ""
-        return f"possible: {' '.join(names[:most])}{more}"
+        more = f" and {len(names) - limit} more" if len(names) > limit else ""
+        return f"legal moves: {' '.join(names[:limit])}{more}"
 
     def _say(self, *lines: str) -> None:
         for line in lines:

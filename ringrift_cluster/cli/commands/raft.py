@@ -24,15 +24,18 @@ from ringrift_cluster.raft.errors import RaftError
 if TYPE_CHECKING:
     from ringrift_cluster.raft.verify import VerifyReport
 
-raft_app = Group(help="The files of a stopped node.")
+raft_app = Group(help="Verify and recover the Raft files of a stopped node.")
 DataDir = Annotated[Path, Option("--data-dir", help="The data directory of a stopped node.")]
 
 
 @raft_app.command("verify")
 def verify_files(data_dir: DataDir, as_json: Json = False) -> None:
-    """Check the log and the snapshots of a stopped node. Nothing is written.
+    """Verify the Raft log and snapshots of a stopped node.
 
-    Exit code 0: sound. 1: damaged, and each sentence says where. 2: it cannot be read, or the node runs.
+    No files are changed.
+
+    Exit codes: 0 if the files are intact; 1 if they are damaged (the output shows where); 2 if they cannot be read or
+    the node is running.
     """
     from ringrift_cluster.raft.verify import verify
 
@@ -51,17 +54,17 @@ def report_lines(value: VerifyReport) -> Iterable[Printable]:
     if value.node_id or value.entries:
         yield f"voter {value.node_id or '?'} of cluster {value.cluster_id or '?'}, term {value.term}"
         yield (
-            f"entries {value.first_index} to {value.last_index} ({value.entries}), the last of term {value.last_term}, "
+            f"entries {value.first_index} to {value.last_index} (total {value.entries}), last term {value.last_term}, "
             f"committed up to {value.commit}"
         )
         yield f"snapshots {' '.join(value.snapshots) or 'none'}"
     if value.follower_index:
-        yield f"follower's snapshot at {value.follower_index}"
+        yield f"follower snapshot at index {value.follower_index}"
     for note in value.notes:
         yield f"- {note}"
     for damage in value.damages:
         yield f"! {damage}"
-    yield "damaged" if value.damages else "sound"
+    yield "damaged" if value.damages else "intact"
 
 
 @raft_app.command("recover")
@@ -69,49 +72,53 @@ def recover_quorum(
     data_dir: DataDir,
     keep: Annotated[
         str,
-        Option("--keep", metavar="NODE=HOST:PORT[/RAFT]", help="The voter whose files these are, and its address."),
+        Option("--keep", metavar="NODE=HOST:PORT[/RAFT]", help="ID and address of the voter that owns --data-dir."),
     ],
     confirmed: Annotated[
         bool,
-        Option("--yes-i-have-lost-quorum", help="Confirm that more than half of the voters are lost for good."),
+        Option("--yes-i-have-lost-quorum", help="Confirm that a majority of the voters is permanently lost."),
     ] = False,
     accept_damage: Annotated[
-        bool, Option("--accept-damage", help="Go on with what can be read of damaged files.")
+        bool, Option("--accept-damage", help="Recover from the readable part of damaged files.")
     ] = False,
     tls: Tls = False,
     as_json: Json = False,
 ) -> None:
-    """Start a new cluster from one voter of a lost one.
+    """Create a new cluster from one surviving voter.
 
-    For the case that more than half of the voters are lost for good.
+    Use this command only if a majority of the voters is permanently lost.
 
-    Use the voter whose last entry has the highest term, and the highest number within it (`raft verify` says it).
-    Everything in its log is kept. What only lost voters had acknowledged is gone. The old files stay beside the new
-    ones. Without the confirmation it only says what it would do. Exit code 2: refused, nothing is changed.
+    Choose the voter whose last log entry has the highest term and, within that term, the highest index (`raft verify`
+    shows both). All entries in that voter's log are kept. Entries that only the lost voters acknowledged are lost. The
+    old files are kept next to the new ones.
+
+    Without --yes-i-have-lost-quorum, the command only describes what it would do. Exit code 2 means that recovery was
+    refused and nothing was changed.
     """
     from ringrift_cluster.raft.recovery import recover, survivor
 
     member = one_voter(keep, "--keep", tls=tls)
     try:
-        found = survivor(data_dir, member.id)
-        report = found.report
-        if found.lost and not accept_damage:
-            said = "; ".join(found.lost[:3])
+        surviving_voter = survivor(data_dir, member.id)
+        report = surviving_voter.report
+        if surviving_voter.lost and not accept_damage:
+            damage_summary = "; ".join(surviving_voter.lost[:3])
             raise fail(
-                f"these files are damaged ({said}); use another voter's, or give --accept-damage to begin with entry "
-                f"{found.machine.index}, the last one that can be read.",
+                f"the Raft files are damaged ({damage_summary}). Use another voter's files, or pass --accept-damage "
+                f"to recover up to entry {surviving_voter.machine.index}, the last readable entry.",
                 EXIT_USAGE,
             )
         if not confirmed:
             raise fail(
-                f"this would begin a new cluster from {member.id} at entry {found.machine.index} (it knows "
-                f"{report.commit} to be committed); what only the lost voters have is gone then, and they must not be "
-                "started on their old files again; if that is meant, add --yes-i-have-lost-quorum.",
+                f"this would create a new cluster from {member.id} at entry {surviving_voter.machine.index} "
+                f"(last known committed entry: {report.commit}). Entries that only the lost voters have would be "
+                "lost, and those voters must never be restarted with their old files. "
+                "To proceed, add --yes-i-have-lost-quorum.",
                 EXIT_USAGE,
             )
-        begun = recover(data_dir, first_voter(member), found)
+        new_cluster = recover(data_dir, first_voter(member), surviving_voter)
     except (RaftError, OSError) as error:
         raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
-    for sentence in found.lost:
-        print_text(f"ringrift-node: left out: {sentence}", err=True)
-    emit(begun, as_json, lambda value: next_steps(value, member, data_dir))
+    for damage in surviving_voter.lost:
+        print_text(f"ringrift-node: not recovered: {damage}", err=True)
+    emit(new_cluster, as_json, lambda value: next_steps(value, member, data_dir))

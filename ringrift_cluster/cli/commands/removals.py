@@ -13,24 +13,25 @@ from ringrift_cluster.protocol.base import Outcome
 def remove_games(
     call: CliCall,
     config: Config,
-    files: Annotated[list[str], Argument(help="Digests from `games list`, or the names of files that were added.")],
+    files: Annotated[list[str], Argument(help="Digests from `games list`, or the names of added files.")],
     reason: Reason = "",
 ) -> None:
-    """Remove games files, such as one that the training cannot read.
+    """Permanently remove game files.
 
-    A training that reads one of them starts again without it. The nodes delete the files, which cannot be undone.
+    Use this command for a file that training cannot read, for example. A training job that uses a removed file restarts
+    without it. The nodes delete the files, which cannot be undone.
     """
     call.emit(call.client.remove_games(config, *files, reason=reason), _lines)
 
 
 def remove_artifacts(
     call: CliCall,
-    files: Annotated[list[str], Argument(help="Digests from `artifacts list`; the first 8 digits are enough.")],
+    files: Annotated[list[str], Argument(help="Digests from `artifacts list`, or their first 8 or more digits.")],
     reason: Reason = "",
 ) -> None:
-    """Remove unneeded files, such as uploads and outputs.
+    """Permanently remove unneeded artifacts.
 
-    The nodes delete the files, which cannot be undone.
+    Artifacts include uploads and job outputs. The nodes delete the files, which cannot be undone.
     """
     call.emit(call.client.remove_artifacts(*files, reason=reason), _lines)
 

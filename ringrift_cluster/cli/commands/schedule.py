@@ -1,4 +1,4 @@
-"""The command that shows what is played next, and why."""
+"""The `schedule` command, which shows how work is divided among game configs and nodes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ from ringrift_cluster.protocol.schedule import NodeRanking, OfWork, RankedNode, 
 def schedule(
     call: CliCall,
     nodes_for: Annotated[
-        str, Option(help="Instead, the nodes in the order in which they would get work of this type, such as training.")
+        str, Option(help="Instead, list the nodes in order of preference for this work type, such as training.")
     ] = "",
-    config: Annotated[str, Option(help="The same for this game config.", names="config")] = "",
+    config: Annotated[
+        str, Option(help="Instead, list the nodes in order of preference for this game config.", names="config")
+    ] = "",
 ) -> None:
-    """Show what is played, where, and why."""
+    """Show how work is divided among configs and nodes."""
     if nodes_for or config:
         call.emit(call.client.node_ranking(OfWork(work_type=nodes_for or "selfplay", config=config)), _ranking_lines)
         note_unknown(call.client, config)
@@ -29,28 +31,29 @@ def schedule(
 
 def _ranking_lines(value: NodeRanking) -> Iterable[Printable]:
     if not value.nodes:
-        yield "no node could run it"
+        yield "no node can run this work"
         return
     cells: Cells = {
         "GPUs": lambda row: " + ".join(row.gpus),
         "now": lambda row: (
-            row.obstacle or (f"has room after {row.waits_for} of its jobs" if row.waits_for else "has room")
+            row.obstacle
+            or (f"has capacity once {row.waits_for} of its jobs finish" if row.waits_for else "has capacity")
         ),
-        "against_it": lambda row: ", ".join(_against(row)),
+        "penalties": lambda row: ", ".join(_against(row)),
     }
-    yield Table.of(value.nodes, "node GPUs power free_slots against_it now", cells)
+    yield Table.of(value.nodes, "node GPUs power free_slots penalties now", cells)
 
 
 def _against(row: RankedNode) -> Iterator[str]:
-    """What puts a node behind others."""
+    """Yield the reasons why a node is ranked below other nodes."""
     if row.loaded:
-        yield "loaded"
+        yield "high load"
     if row.leaves_gpus:
-        yield "for work on GPUs"
+        yield "preferred for GPU work"
     if not row.suits:
-        yield "for boards of another size"
+        yield "preferred for another board size"
     if row.failures:
-        yield f"{row.failures} failures"
+        yield f"failures: {row.failures}"
 
 
 def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
@@ -58,8 +61,8 @@ def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
     configs = beside_parents(value.configs, lambda row: row.config, branches)
     if value.disabled and not value.configs:
         first = value.disabled[0]
-        how = f"`ringrift-node settings change config/{first} enabled=true` lets {first} play"
-        yield f"none of the {len(value.disabled)} game configs is enabled; {how}"
+        advice = f"to enable {first}, run `ringrift-node settings change config/{first} enabled=true`"
+        yield f"no game config is enabled ({len(value.disabled)} disabled); {advice}"
     elif not value.configs:
         yield NO_CONFIGS
     else:
@@ -69,7 +72,7 @@ def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
             "+starved=starvation elo/GPU_h=elo_per_gpu_hour +/-=error",
             cells,
         )
-    yield from (f"{row.config} is held back: {row.held_back}" for row in configs if row.held_back)
+    yield from (f"{row.config} is throttled: {row.held_back}" for row in configs if row.held_back)
     if value.kinds:
         yield ""
         yield Table.of(value.kinds, "work=work_type on share=wanted:.1% had:.1%")
@@ -80,13 +83,13 @@ def _lines(value: Schedule, branches: Branches) -> Iterable[Printable]:
         yield Table.of(
             value.speeds, "speed_of=work_type config on=device sharing=sharers games/h=games_per_hour jobs", cells
         )
-    lately = value.lately
-    if lately.jobs:
+    recent = value.lately
+    if recent.jobs:
         yield ""
-        yield f"the last {lately.jobs} selfplay jobs:"
+        yield f"recent self-play jobs ({recent.jobs}):"
         for name in ("boards", "players", "engines", "difficulty", "opponents"):
-            yield f"  {name}: {_mix(getattr(lately, name))}"
+            yield f"  {name}: {_mix(getattr(recent, name))}"
 
 
-def _mix(found: Mapping[str, float]) -> str:
-    return ", ".join(f"{name} {part:.0%}" for name, part in found.items())
+def _mix(shares: Mapping[str, float]) -> str:
+    return ", ".join(f"{name} {share:.0%}" for name, share in shares.items())

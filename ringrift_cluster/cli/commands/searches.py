@@ -1,4 +1,4 @@
-"""Commands for searches of the best parameters of a program."""
+"""The `search` commands, which optimize the parameters of a program with CMA-ES."""
 
 from __future__ import annotations
 
@@ -28,18 +28,21 @@ from ringrift_cluster.protocol.ranges import parse_range
 from ringrift_cluster.protocol.searches import Range, SearchFilter, SearchReport, SearchStart, SearchState
 from ringrift_cluster.protocol.work import NewWork
 
-app = Group(help="Searches for the best parameters of a program (CMA-ES).")
+app = Group(help="Optimize the parameters of a program with CMA-ES.")
 
 Name = Annotated[str, Argument(help="The search ID, or a unique prefix.", ids="search")]
 
 
 def range_of(text: str) -> tuple[str, Range]:
-    """`lr=1e-5..1e-2,log,start=1e-3`, `steps=100..900,integer` or `engine=mcts|policy`. Exits when it is none."""
+    """Parse a `--space` value into a parameter name and its range, or exit with a usage error.
+
+    Examples: `lr=1e-5..1e-2,log,start=1e-3`, `steps=100..900,integer` and `engine=mcts|policy`.
+    """
     name, value = name_and_value(text, "--space")
     try:
         return name, parse_range(name, value)
     except ValueError as error:
-        raise fail(f"--space {text!r}: {error}.", EXIT_USAGE) from error
+        raise fail(f"invalid --space {text!r}: {error}.", EXIT_USAGE) from error
 
 
 @app.command("start")
@@ -48,40 +51,55 @@ def start(
     space: Annotated[
         list[str] | None,
         Option(
-            help="A parameter: lr=1e-5..1e-2,log or steps=100..900,integer or engine=mcts|policy; start=V is where."
+            help="A parameter and its range, such as lr=1e-5..1e-2,log or steps=100..900,integer or "
+            "engine=mcts|policy. Add start=VALUE to set the initial value."
         ),
     ] = None,
     template: Annotated[
-        str, Option(help="The template that evaluates candidates; none: values are reported.", names="template")
+        str,
+        Option(
+            help="Job template that evaluates candidates. If omitted, submit results with `search report`.",
+            names="template",
+        ),
     ] = "",
-    measure: Annotated[str, Option(help="The count or metric of its result that is the value.")] = "",
-    maximize: Annotated[bool, Option("--maximize", help="Look for the highest value, not the lowest.")] = False,
-    work_type: Annotated[str, Option("--type", help="The type of the evaluations.")] = "search",
+    measure: Annotated[str, Option(help="Name of the count or metric to optimize in each evaluation's result.")] = "",
+    maximize: Annotated[bool, Option("--maximize", help="Maximize the value instead of minimizing it.")] = False,
+    work_type: Annotated[str, Option("--type", help="Work type of the evaluations.")] = "search",
     config: Annotated[
-        str, Option(help="Their game config. Alone: find the best weights for the heuristic of this config.")
+        str,
+        Option(
+            help="Game config of the evaluations. Without --space and --template, the search optimizes the "
+            "heuristic weights of this config."
+        ),
     ] = "",
-    games: Annotated[int, Option(help="Games that each candidate plays; 0: as many as in a test.", min=0)] = 0,
+    games: Annotated[int, Option(help="Games per candidate. 0 uses the size of a gating job.", min=0)] = 0,
     param: Params = None,
-    priority: Annotated[int, Option(help="Their priority.", min=0, max=1000)] = 50,
-    generations: Annotated[int, Option(help="How many at most.", min=1)] = 100,
-    population_size: Annotated[int, Option(help="Candidates of a generation; 0: what suits the space.", min=0)] = 0,
-    patience: Annotated[int, Option(help="End after so many generations without a better value; 0: never.", min=0)] = 0,
-    target: Annotated[float | None, Option(parser=number, help="End when a value is as good as this.")] = None,
-    search_id: Annotated[str | None, Option("--id", help="The id. The same search again starts nothing.")] = None,
-    file: Annotated[str | None, Option(help="The whole search in JSON instead: @FILE, or - for stdin.")] = None,
+    priority: Annotated[int, Option(help="Priority of the evaluations.", min=0, max=1000)] = 50,
+    generations: Annotated[int, Option(help="Maximum number of generations.", min=1)] = 100,
+    population_size: Annotated[
+        int, Option(help="Candidates per generation. 0 derives the number from the search space.", min=0)
+    ] = 0,
+    patience: Annotated[
+        int, Option(help="Stop after this many generations without improvement. 0 disables the limit.", min=0)
+    ] = 0,
+    target: Annotated[float | None, Option(parser=number, help="Stop when a candidate reaches this value.")] = None,
+    search_id: Annotated[
+        str | None, Option("--id", help="Search ID. Repeating a search with the same ID has no effect.")
+    ] = None,
+    file: Annotated[str | None, Option(help="Read the search definition as JSON: @FILE, or - for stdin.")] = None,
     force: ForceConfig = False,
 ) -> None:
-    """Search for the parameters with the best value."""
-    of_heuristic = bool(config) and not (space or template or file)
-    if (file is None) == (space is None) and not of_heuristic:
-        text = "search start takes --space, --config alone for its heuristic, or --file with a whole search."
+    """Start a parameter search."""
+    tunes_heuristic = bool(config) and not (space or template or file)
+    if (file is None) == (space is None) and not tunes_heuristic:
+        text = "search start requires one of --space, --file, or only --config (to optimize the config's heuristic)."
         raise fail(text, EXIT_USAGE)
     refuse_mistyped_configs(call.client, [config], force=force)
     if file is not None:
         try:
-            wanted = decode_json(msgspec.json.Decoder(SearchStart).decode, read_text(file).encode(), SearchStart)
+            request = decode_json(msgspec.json.Decoder(SearchStart).decode, read_text(file).encode(), SearchStart)
         except ValueError as error:
-            raise fail(f"the search of {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
+            raise fail(f"invalid search definition in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
     else:
         item = NewWork(
             work_type=work_type,
@@ -90,10 +108,10 @@ def start(
             params=dict(name_and_value(text, "--param") for text in param or ()),
             priority=priority,
         )
-        wanted = SearchStart(
+        request = SearchStart(
             space=dict(map(range_of, space or ())),
             search_id=search_id,
-            config=config if of_heuristic else "",
+            config=config if tunes_heuristic else "",
             evaluation=item if template else None,
             games_per_eval=games,
             measure=measure,
@@ -103,9 +121,9 @@ def start(
             patience=patience,
             target=target,
         )
-    done = call.client.search_start(wanted)
-    name, status = done.result["search"], done.result["status"]
-    call.emit(done, lambda _: start_lines(name, status, "", f"search show {name}"))
+    outcome = call.client.search_start(request)
+    name, status = outcome.result["search"], outcome.result["status"]
+    call.emit(outcome, lambda _: start_lines(name, status, "", f"search show {name}"))
 
 
 @app.command("list")
@@ -123,12 +141,13 @@ def listing(call: CliCall, limit: Limit = 50) -> None:
 
 @app.command("show")
 def show(
-    call: CliCall, search: Annotated[str, Argument(help="The search; the newest one when left out.", ids="search")] = ""
+    call: CliCall,
+    search: Annotated[str, Argument(help="The search ID. Default: the newest search.", ids="search")] = "",
 ) -> None:
-    """Show the best parameters of a search, and its candidates."""
+    """Show a search's best parameters and candidates."""
     newest = [] if search else call.client.searches(SearchFilter(limit=1)).searches
     if not search and not newest:
-        raise fail("there is no search yet.", EXIT_NOT_FOUND)
+        raise fail("no search has been started yet.", EXIT_NOT_FOUND)
     name = search or newest[0].search_id
     call.emit(call.client.searches(SearchFilter(search_id=name)).searches[0], _detail_lines)
 
@@ -145,29 +164,32 @@ def _detail_lines(row: SearchState) -> Iterable[Printable]:
         yield f"best {row.best.fitness!r} in generation {row.best.generation}, from {row.best.source or 'a report'}:"
         yield Table(["parameter", "value"], row.best.params.items())
     if row.test_id:
-        yield f"whether selfplay uses them: ringrift-node abtest show {row.test_id}"
+        yield f"to see whether self-play uses these parameters: ringrift-node abtest show {row.test_id}"
     yield Table.of(row.candidates, "candidate=individual_idx status value=fitness parameters=params work=work_id")
 
 
-# Without this setting a value below zero is taken for an option.
+# Without this setting, click parses a negative value as an option.
 @app.command("report", context_settings={"ignore_unknown_options": True})
 def report(
     call: CliCall,
     search: Name,
-    generation: Annotated[int, Argument(help="The generation.")],
-    candidate: Annotated[int, Argument(help="The number of the candidate.")],
-    value: Annotated[float, Argument(parser=number, help="Its value.")],
+    generation: Annotated[int, Argument(help="The generation number.")],
+    candidate: Annotated[int, Argument(help="The candidate's number within its generation.")],
+    value: Annotated[float, Argument(parser=number, help="The value measured for the candidate.")],
 ) -> None:
-    """Tell the value of a candidate that was evaluated outside."""
-    told = SearchReport(search_id=search, generation=generation, individual_idx=candidate, fitness=value)
+    """Report the value of an externally evaluated candidate."""
+    request = SearchReport(search_id=search, generation=generation, individual_idx=candidate, fitness=value)
     call.emit(
-        call.client.search_report(told), outcome_line(f"candidate {candidate} of {search} has the value {value:g}")
+        call.client.search_report(request), outcome_line(f"candidate {candidate} of {search} has the value {value:g}")
     )
 
 
 @app.command("cancel")
 def cancel(call: CliCall, search: Name, reason: Reason = "") -> None:
-    """End a search and its evaluations. The best parameters so far stay."""
+    """Cancel a search and its evaluations.
+
+    The best parameters found so far are kept.
+    """
     call.emit(call.client.search_cancel(search, reason), outcome_line(f"{search} is cancelled"))
 
 
@@ -176,8 +198,10 @@ def apply(
     call: CliCall,
     search: Name,
     setting: Annotated[str, Argument(help="The setting, such as template/NAME or config/KEY.")],
-    path: Annotated[str, Option(help="The object in it, such as training.stage.params.")] = "defaults",
+    path: Annotated[
+        str, Option(help="Path of the object to update within the setting, such as training.stage.params.")
+    ] = "defaults",
 ) -> None:
-    """Write the best parameters of a search into a setting."""
-    done = call.client.search_apply(search, setting, path)
-    call.emit(done, outcome_line(f"{setting} has the best parameters of {search}"))
+    """Write a search's best parameters to a setting."""
+    outcome = call.client.search_apply(search, setting, path)
+    call.emit(outcome, outcome_line(f"applied the best parameters of {search} to {setting}"))

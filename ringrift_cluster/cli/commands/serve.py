@@ -16,43 +16,47 @@ from ringrift_cluster.config.derived_config import node_config
 from ringrift_cluster.config.members import SettingsError
 from ringrift_cluster.config.node_settings import Network, Role, Settings
 
-#: options of `serve` with other spellings than the name of their setting
+#: Flags of the `serve` options whose spelling is not derived from the setting name.
 FLAGS: dict[str, tuple[str, ...]] = {
     "cluster": ("--cluster", "--peers"),
     "bind": ("--bind", "--host"),
     "advertise": ("--advertise", "--advertise-host"),
     "stop_jobs": ("--stop-jobs/--leave-jobs",),
 }
-#: types that the command line converts to; the values of all other settings are text until `Settings` reads them
+#: Types that click converts. All other settings are passed as strings, which `Settings` parses.
 CONVERTED = (bool, int, float, Path, Role, Network)
 
 
 def serve(config: Path | None, **settings: Any) -> None:
-    """Run this node until it is told to leave.
+    """Run a node until it is stopped.
 
-    Flags win over RINGRIFT_... variables, those over the settings file, that over the defaults.
-    Exit code 0: left in order. 2: it cannot start, and the sentence on stderr says what to change. A full, read-only or
-    forbidden disk ends no node: it waits, and goes on by itself.
-    70: it stopped by itself, and a restart alone does not help. 75: start it again: its voters belong to another
-    cluster now, or it was restarted and its disk did not respond.
+    Order of precedence: flags, RINGRIFT_... environment variables, the configuration file, defaults.
+
+    If the disk is full, read-only or inaccessible, the node does not exit. It waits and resumes automatically.
+
+    Exit code 0: the node shut down cleanly. 2: the node could not start; the error on stderr explains what to change.
+    70: the node stopped itself, and a restart will not fix the cause. 75: restart the node, because its voters now
+    belong to another cluster, or its disk did not respond during a restart.
     """
     from ringrift_cluster.node.process import serve as run_node
 
     try:
-        decided = node_config(settings, config)
+        configuration = node_config(settings, config)
     except SettingsError as error:
         raise fail(str(error), EXIT_USAGE) from error
-    raise Exit(run_node(decided))
+    raise Exit(run_node(configuration))
 
 
 def _options() -> Iterator[inspect.Parameter]:
-    """An option for each setting; secrets are given in files, since everybody on a machine sees its command lines."""
+    """Yield an option for each node setting except secrets, because command lines are visible to all local users."""
     for name, field in Settings.model_fields.items():
-        # `Path | None` and `Annotated[Path, ...] | None` are both a path.
-        kinds = {field.annotation} | {kind for one in get_args(field.annotation) for kind in (one, *get_args(one))}
+        # Treat both `Path | None` and `Annotated[Path, ...] | None` as a path.
+        kinds = {field.annotation} | {
+            kind for member in get_args(field.annotation) for kind in (member, *get_args(member))
+        }
         if SecretStr in kinds:
             continue
-        kind = next((one for one in CONVERTED if one in kinds), str)
+        kind = next((member for member in CONVERTED if member in kinds), str)
         flags = FLAGS.get(name, (f"--{name.replace('_', '-')}",))
         metavar = "PID" if name == "exit_with_parent" else None
         hidden = name == "fail_on_subscription_failure"
@@ -61,7 +65,7 @@ def _options() -> Iterator[inspect.Parameter]:
             name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[kind | None, option]
         )
     option = Option(
-        "--config-file", help="Node configuration file (TOML); `examples node.example.toml` has all of them."
+        "--config-file", help="Node configuration file (TOML). `examples node.example.toml` lists all settings."
     )
     yield inspect.Parameter(
         "config", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=Annotated[Path | None, option]
@@ -73,18 +77,28 @@ serve.__signature__ = inspect.Signature([*_options()])  # type: ignore[attr-defi
 
 
 def demo(
-    data_dir: Annotated[Path, Option(help="Where the whole cluster lives.")] = Path(".demo"),
+    data_dir: Annotated[Path, Option(help="Directory for the data of all demo nodes.")] = Path(".demo"),
     fresh: Annotated[bool, Option("--fresh", help="Delete the old cluster and start a new one.")] = False,
-    until_promotions: Annotated[int | None, Option(help="Stop after so many promotions; exit code 0.", min=1)] = None,
-    minutes: Annotated[float | None, Option(help="Stop after this time; exit code 1 without the promotions.")] = None,
-    voters: Annotated[int, Option(help="Nodes that vote.", min=1, max=7)] = 3,
-    followers: Annotated[int, Option(help="Nodes that do not.", min=0, max=64)] = 2,
-    base_port: Annotated[int, Option(help="First port of the block that the nodes use.")] = 8770,
-    headless: Annotated[bool, Option("--headless", help="No live picture: one line now and then.")] = False,
+    until_promotions: Annotated[
+        int | None, Option(help="Exit with code 0 after this many model promotions.", min=1)
+    ] = None,
+    minutes: Annotated[
+        float | None,
+        Option(help="Stop after this many minutes. The exit code is 1 if --until-promotions was not reached."),
+    ] = None,
+    voters: Annotated[int, Option(help="Number of voting nodes.", min=1, max=7)] = 3,
+    followers: Annotated[int, Option(help="Number of non-voting nodes.", min=0, max=64)] = 2,
+    base_port: Annotated[int, Option(help="First port of the range that the nodes use.")] = 8770,
+    headless: Annotated[
+        bool, Option("--headless", help="Print occasional status lines instead of the live display.")
+    ] = False,
 ) -> None:
-    """Start a whole cluster on this machine and watch it learn. Ctrl-C stops it; the next start goes on.
+    """Run a demo cluster that trains on this machine.
 
-    Exit code 0: stopped, or the goal is reached. 1: the goal is not reached in time. 2: it cannot start.
+    Press Ctrl-C to stop the demo. The next run resumes where it stopped.
+
+    Exit codes: 0 if the demo was stopped or reached --until-promotions; 1 if it did not reach them in time; 2 if it
+    could not start.
     """
     from ringrift_cluster.demo import DemoOptions, main
 

@@ -1,4 +1,4 @@
-"""Commands for the settings of the cluster."""
+"""The `settings` commands, which show and change cluster settings."""
 
 from __future__ import annotations
 
@@ -25,13 +25,14 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.templates import Template
 
 app = Group(
-    help="""Settings of the cluster, the same on all nodes.
+    help="""Show and change cluster settings, which apply to all nodes.
 
-    `settings change config/hex8_2p weight=20` has a game config played more or less, `enabled=false` no more.
+    For example, `settings change config/hex8_2p weight=20` changes the share of self-play that a game config gets,
+    and `enabled=false` disables the config.
     """
 )
 
-By = Annotated[str, Option(envvar=["SUDO_USER", "USER"], help="Who changes it, for people.")]
+By = Annotated[str, Option(envvar=["SUDO_USER", "USER"], help="Name to record as the author of the change.")]
 
 
 @app.command("list")
@@ -44,7 +45,7 @@ def listing(call: CliCall) -> None:
 @app.command("show")
 def show(
     call: CliCall,
-    name: Annotated[str | None, Argument(help="One setting; all of them when left out.", names="setting")] = None,
+    name: Annotated[str | None, Argument(help="The setting name. Default: all settings.", names="setting")] = None,
 ) -> None:
     """Show a cluster setting."""
     if name is None:
@@ -64,25 +65,30 @@ def set_(
     name: Annotated[
         str,
         Argument(
-            help="Such as timing, limits or template/NAME; `settings list` shows them all.",
+            help="The setting name, such as timing, limits or template/NAME. See `settings list`.",
             names="setting",
         ),
     ],
     value: Annotated[str, Argument(help="JSON, @FILE, or - for stdin.")],
-    expected_version: Annotated[int, Option(help="Change it only if it has this version; -1: any.")] = -1,
+    expected_version: Annotated[
+        int, Option(help="Replace the setting only if it has this version. -1 accepts any version.")
+    ] = -1,
     by: By = "cli",
 ) -> None:
-    """Replace a cluster setting. Fields that are left out get their defaults."""
+    """Replace a cluster setting.
+
+    Omitted fields are reset to their defaults.
+    """
     text = read_text(value)
     if text.startswith("# "):
-        text = text.partition("\n")[2]  # the heading that `settings list` prints
+        text = text.partition("\n")[2]  # Skip the heading that `settings show` prints.
     try:
         text_files.parse_json(text)
         encoded = msgspec.Raw(msgspec.json.encode(msgspec.json.decode(text)))
     except (text_files.BadText, *UNDECODABLE) as error:
-        raise fail(f"the value is not JSON: {error}.", EXIT_USAGE) from error
-    done = call.client.change_setting(stored_setting(name), encoded, expected_version=expected_version, by=by)
-    call.emit(done, outcome_line(f"{name} is set"))
+        raise fail(f"the value is not valid JSON: {error}.", EXIT_USAGE) from error
+    outcome = call.client.change_setting(stored_setting(name), encoded, expected_version=expected_version, by=by)
+    call.emit(outcome, outcome_line(f"{name} is set"))
 
 
 @app.command("change")
@@ -92,27 +98,27 @@ def change(
     fields: Annotated[list[str], Argument(help="FIELD=VALUE, such as weight=20 or enabled=false.")],
     by: By = "cli",
 ) -> None:
-    """Change fields of a setting, and leave the others as they are."""
-    old = call.client.setting(stored_setting(name), View(consistency=Consistency.LINEARIZABLE))
-    value = msgspec.json.decode(bytes(old.value))
+    """Change individual fields of a cluster setting."""
+    current = call.client.setting(stored_setting(name), View(consistency=Consistency.LINEARIZABLE))
+    value = msgspec.json.decode(bytes(current.value))
     for text in fields:
-        path, new = name_and_value(text, "the field")
-        asked = setting_fields.template_asked(path, value)
-        template = _template(call.client, asked) if asked else None
-        if template is not None and (why := setting_fields.unread(path, asked, template)):
-            raise fail(f"{why}. For a program that reads spec.json itself use `settings set`.", EXIT_USAGE)
+        path, new_value = name_and_value(text, "the field")
+        template_name = setting_fields.template_asked(path, value)
+        template = _template(call.client, template_name) if template_name else None
+        if template is not None and (problem := setting_fields.unread(path, template_name, template)):
+            raise fail(f"{problem}. If the program reads spec.json directly, use `settings set`.", EXIT_USAGE)
         try:
-            setting_fields.change_field(name, value, path, new)
+            setting_fields.change_field(name, value, path, new_value)
         except ValueError as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
-    done = call.client.change_setting(old.name, value, expected_version=old.version, by=by)
-    call.emit(done, outcome_line(f"{name} is changed: {', '.join(fields)}"))
+    outcome = call.client.change_setting(current.name, value, expected_version=current.version, by=by)
+    call.emit(outcome, outcome_line(f"changed {name}: {', '.join(fields)}"))
 
 
 @app.command("remove")
 def remove(
     call: CliCall,
-    name: Annotated[str, Argument(help="A setting controller/NAME.", names="setting")],
+    name: Annotated[str, Argument(help="The setting name, in the form controller/NAME.", names="setting")],
     by: By = "cli",
 ) -> None:
     """Remove the setting of a controller.
@@ -123,13 +129,13 @@ def remove(
 
 
 def _template(client: Client, name: str) -> Template | None:
-    """A template; None when there is none that is good, of which the cluster says what is wrong."""
+    """Return a job template, or None if it is missing or invalid. The cluster reports such errors itself."""
     try:
-        found = settings_codec.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
+        template = settings_codec.decode("template/x", bytes(client.setting(f"template/{name}").value).decode())
     except (NotFound, ValueError):
         return None
-    assert isinstance(found, Template)  # the group says so
-    return found
+    assert isinstance(template, Template)  # Settings under template/ always decode to a Template.
+    return template
 
 
 class Seeded(msgspec.Struct, frozen=True):
@@ -143,24 +149,29 @@ class Seeded(msgspec.Struct, frozen=True):
 @app.command("seed")
 def seed(
     call: CliCall,
-    profile: Annotated[settings_profiles.Profile, Argument(help="fleet: GPU machines; demo: two cores.")],
+    profile: Annotated[
+        settings_profiles.Profile, Argument(help="Use fleet for GPU machines, or demo for two CPU cores.")
+    ],
 ) -> None:
-    """Create the first settings of a new cluster. Existing ones are not changed."""
-    made: list[str] = []
-    kept: list[str] = []
+    """Create the initial settings of a new cluster.
+
+    Existing settings are not changed.
+    """
+    created_names: list[str] = []
+    existing_names: list[str] = []
     level = settled_feature_level(call.client)
     for name, value in settings_profiles.settings(profile, level).items():
         encoded = msgspec.Raw(settings_codec.encode(value).encode())
         try:
             call.client.change_setting(name, encoded, expected_version=0, by="bootstrap")
         except Conflict:
-            kept.append(name)
+            existing_names.append(name)
         else:
-            made.append(name)
-    call.emit(Seeded(str(profile), made, kept), _seeded_lines)
+            created_names.append(name)
+    call.emit(Seeded(str(profile), created_names, existing_names), _seeded_lines)
 
 
 def _seeded_lines(value: Seeded) -> Iterable[Printable]:
-    yield f"{len(value.made)} settings of profile {value.profile} made" + (
-        f", {len(value.kept)} existed and were left as they are" if value.kept else ""
+    yield f"settings created from profile {value.profile}: {len(value.made)}" + (
+        f"; existing settings left unchanged: {len(value.kept)}" if value.kept else ""
     )

@@ -1,4 +1,4 @@
-"""Commands for tournaments on hosts with only an SSH server."""
+"""The `ssh-tournament` commands, which run tournaments on hosts that have only an SSH server."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from ringrift_cluster.protocol.ssh_tournaments import (
     SshTournamentStarted,
 )
 
-app = Group(help="Tournaments on hosts with only an SSH server.")
+app = Group(help="Run tournaments on hosts that have only an SSH server.")
 
 
 @app.command("start")
 def run(
     call: CliCall,
-    run_id: Annotated[str, Argument(help="Its name; the same run again adds nothing.")],
+    run_id: Annotated[str, Argument(help="The tournament ID. Repeating the same tournament has no effect.")],
     board: Annotated[str, Option(help="The board, such as square8.")],
-    tiers: Annotated[str, Option(help="Who plays: D1-D6, or names separated by commas.")],
-    num_players: Annotated[int, Option(help="Seats in a game.", min=2, max=8)] = 2,
-    hosts: Annotated[str, Option(help="Hosts, separated by commas; all when left out.")] = "",
-    games_per_matchup: Annotated[int, Option(help="Games of each pair.", min=1)] = 50,
-    games_per_shard: Annotated[int, Option(help="Games of one item; 0: a pair is one item.", min=0)] = 0,
-    seed: Annotated[int, Option(help="The first item's seed; each has another one.", min=0)] = 1,
-    job_timeout_sec: Annotated[float, Option(help="How long an attempt may run.")] = 21_600.0,
-    retries: Annotated[int, Option(help="Tries after the first one.", min=0, max=99)] = 3,
-    template: Annotated[str, Option(help="How a pair is played on a host.")] = "tournament",
+    tiers: Annotated[str, Option(help="Participants: a range of tiers such as D1-D6, or comma-separated names.")],
+    num_players: Annotated[int, Option(help="Number of players per game.", min=2, max=8)] = 2,
+    hosts: Annotated[str, Option(help="Comma-separated SSH hosts. Default: all hosts.")] = "",
+    games_per_matchup: Annotated[int, Option(help="Games per pair of participants.", min=1)] = 50,
+    games_per_shard: Annotated[int, Option(help="Games per work item. 0 creates one item per pair.", min=0)] = 0,
+    seed: Annotated[int, Option(help="Random seed of the first work item. Each item gets its own seed.", min=0)] = 1,
+    job_timeout_sec: Annotated[float, Option(help="Time limit for each attempt, in seconds.")] = 21_600.0,
+    retries: Annotated[int, Option(help="Number of retries after a failed attempt.", min=0, max=99)] = 3,
+    template: Annotated[str, Option(help="Job template that plays the games on a host.")] = "tournament",
     param: Params = None,
-    dry_run: Annotated[bool, Option("--dry-run", help="Show the items and add nothing.")] = False,
+    dry_run: Annotated[bool, Option("--dry-run", help="Show the work items without queuing them.")] = False,
 ) -> None:
-    """Let every pair of participants play on hosts."""
-    wanted = SshTournamentRun(
+    """Start a round-robin tournament on SSH hosts."""
+    request = SshTournamentRun(
         run_id=run_id,
         board=board,
         num_players=num_players,
@@ -53,7 +53,7 @@ def run(
         params=dict(name_and_value(text, "--param") for text in param or ()),
         dry_run=dry_run,
     )
-    call.emit(call.client.ssh_tournament_run(wanted), _started_lines)
+    call.emit(call.client.ssh_tournament_run(request), _started_lines)
 
 
 def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
@@ -68,9 +68,9 @@ def _started_lines(value: SshTournamentStarted) -> Iterable[Printable]:
 @app.command("show")
 def show(
     call: CliCall,
-    run_id: Annotated[str, Argument(help="The run's name; left out: all runs.", ids="ssh-tournament")] = "",
+    run_id: Annotated[str, Argument(help="The tournament ID. If omitted, all are listed.", ids="ssh-tournament")] = "",
 ) -> None:
-    """Show how far a run is, what its items wait for, and who won."""
+    """Show a tournament's standings and work items."""
     if run_id:
         call.emit(call.client.ssh_tournament_status(run_id), _tournament_lines)
     else:
@@ -97,12 +97,17 @@ def _tournament_lines(value: SshTournament) -> Iterable[Printable]:
 
 @app.command("cancel")
 def cancel(
-    call: CliCall, run_id: Annotated[str, Argument(help="The run's name.", ids="ssh-tournament")], reason: Reason = ""
+    call: CliCall,
+    run_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="ssh-tournament")],
+    reason: Reason = "",
 ) -> None:
-    """End a tournament. Running games are stopped, and results that were counted stay."""
+    """Cancel an SSH tournament.
+
+    Running games are stopped. Recorded results are kept.
+    """
     call.emit(call.client.ssh_tournament_cancel(run_id, reason), _cancelled_lines)
 
 
 def _cancelled_lines(value: SshTournamentCancelled) -> Iterable[Printable]:
-    ended = f"{value.cancelled} items cancelled, {value.stopping} of them stop on a host"
-    yield f"{value.run_id} is {value.status}: {ended}"
+    summary = f"{many(value.cancelled, 'item')} cancelled, {value.stopping} still stopping on a host"
+    yield f"{value.run_id} is {value.status}: {summary}"

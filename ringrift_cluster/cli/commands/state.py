@@ -18,30 +18,35 @@ from statemachine.machine import StateMachine
 from statemachine.queries import dump as rows_of
 from statemachine.schema import TABLES
 
-state_app = Group(help="The replicated rows.")
+state_app = Group(help="Inspect the replicated cluster state.")
 
 
 @state_app.command("dump")
 def dump(
     call: CliCall,
-    name: Annotated[str, Option("--table", help=f"One table, as lines: {', '.join(TABLES)}.")] = "",
-    data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of asking a node.")] = None,
-    index: Annotated[int | None, Option(help="With --data-dir: the state after this entry.", min=0)] = None,
+    name: Annotated[str, Option("--table", help=f"Print only this table, one row per line: {', '.join(TABLES)}.")] = "",
+    data_dir: Annotated[Path | None, Option(help="Read a stopped node's files instead of querying a node.")] = None,
+    index: Annotated[
+        int | None, Option(help="Print the state at this Raft log index. Requires --data-dir.", min=0)
+    ] = None,
 ) -> None:
-    """Print the replicated rows with index, term and digest. Two nodes at one index have the same digest."""
+    """Print the replicated cluster state.
+
+    The output includes the Raft log index, the term and the state digest. Nodes at the same index have the same digest.
+    """
     if name and name not in TABLES:
-        raise fail(f"no table is called {name!r}; they are {', '.join(TABLES)}.", EXIT_USAGE)
+        raise fail(f"unknown table {name!r}; expected one of {', '.join(TABLES)}.", EXIT_USAGE)
     if index is not None and data_dir is None:
-        raise fail("--index works on files: give --data-dir with it.", EXIT_USAGE)
+        raise fail("--index requires --data-dir.", EXIT_USAGE)
     if data_dir is not None:
-        found = offline(data_dir, index, name)
+        state_dump = offline(data_dir, index, name)
     else:
         with call.connect() as client:
-            found = client.dump(name)
+            state_dump = client.dump(name)
     if call.as_json or name:
-        call.emit(found, lambda value: _row_lines(value, name))
+        call.emit(state_dump, lambda value: _row_lines(value, name))
     else:
-        emit_json(found, indent=2)
+        emit_json(state_dump, indent=2)
 
 
 def offline(data_dir: Path, index: int | None, name: str) -> Dump:
@@ -54,15 +59,15 @@ def offline(data_dir: Path, index: int | None, name: str) -> Dump:
     try:
         if (data_dir / "raft" / "journal.db").exists() or not snapshot.exists():
             machine = read_offline(data_dir, index)
-            facts = facts_of(data_dir)
-            return _dumped(machine, facts.get("cluster_id", ""), facts.get("node_id", ""), name)
+            metadata = facts_of(data_dir)
+            return _dumped(machine, metadata.get("cluster_id", ""), metadata.get("node_id", ""), name)
         header, machine = load_snapshot(snapshot)
     except (RaftError, SnapshotDamaged, OSError) as error:
         raise fail(f"{why_unusable(data_dir, error)}.", EXIT_USAGE) from error
     except LookupError as error:
         raise fail(f"{error.args[0]}.", EXIT_NOT_FOUND) from error
     if index not in (None, header.index):
-        raise fail(f"{snapshot} holds the state at entry {header.index} only.", EXIT_NOT_FOUND)
+        raise fail(f"{snapshot} contains only the state at entry {header.index}.", EXIT_NOT_FOUND)
     return _dumped(machine, header.cluster_id, "", name)
 
 
@@ -83,7 +88,7 @@ def _row_lines(value: Dump, name: str) -> Iterable[Printable]:
 
 
 def _flat(prefix: str, row: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Columns of a row: nested rows by their fields, the rest as text, empty values left out."""
+    """Yield a row's non-empty columns as text. The nested `spec` and `facts` objects get one column per field."""
     for name, value in row.items():
         if isinstance(value, dict) and prefix == "" and name in ("spec", "facts"):
             yield from _flat(f"{name}.", value)

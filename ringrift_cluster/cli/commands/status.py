@@ -1,4 +1,4 @@
-"""`ringrift-node status`: whether all is well, what wants attention, and what the cluster does."""
+"""The `status` command, which shows the health, open problems and activity of the cluster."""
 
 from __future__ import annotations
 
@@ -17,71 +17,74 @@ from ringrift_cluster.protocol.status import Status
 from statemachine.replica import NEVER_MS
 from statemachine.schema.peers import Peer
 
-#: how long `status` lets a node become ready; what keeps it from that for longer is an answer
+#: How long `status` waits for a starting node. After that, the reason for the delay is reported.
 STARTS_S = 5.0
-#: of `status --check` while something wants attention
+#: Exit code of `status --check` if there is a problem.
 EXIT_ATTENTION = 1
-#: silent nodes that `status` names
+#: Maximum number of unreachable nodes that `status` lists by name.
 MAX_SILENT = 5
 
 
 def status(
     call: CliCall,
-    check: Annotated[bool, Option("--check", help="End with exit code 1 while something wants attention.")] = False,
+    check: Annotated[bool, Option("--check", help="Exit with code 1 if any problem needs attention.")] = False,
 ) -> None:
-    """Say whether all is well, what wants attention, and what the cluster does, as the asked node sees it."""
+    """Show cluster health, problems and activity.
+
+    The output reflects the view of the node that responds.
+    """
     with call.connect(retry_s=STARTS_S) as client:
-        value, silent = client.status(), list[Peer]()
-        if value.alive_peers < value.total_peers and (check or not call.as_json):
-            found = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
-            silent = [peer for peer in found if not peer.left]
-        call.emit(value, lambda _: status_lines(value, silent))
-    if check and worries_of(value, silent):
+        cluster_status, unreachable = client.status(), list[Peer]()
+        if cluster_status.alive_peers < cluster_status.total_peers and (check or not call.as_json):
+            peers = [*client.peers(PeerFilter(status="dead")).peers, *client.peers(PeerFilter(status="suspect")).peers]
+            unreachable = [peer for peer in peers if not peer.left]
+        call.emit(cluster_status, lambda _: status_lines(cluster_status, unreachable))
+    if check and worries_of(cluster_status, unreachable):
         raise Exit(EXIT_ATTENTION)
 
 
 def status_lines(value: Status, silent: Sequence[Peer] = ()) -> Iterable[Printable]:
-    """The answer in a sentence, and its details; `silent` are nodes that are expected and not heard."""
-    worries = worries_of(value, silent)
-    attention = f"{many(len(worries), 'thing wants', 'things want')} attention" if worries else "all is well"
-    yield attention if value.leader_id else "the cluster stands still, as far as this node knows"
+    """Yield a one-line summary and then the details. `silent` lists the nodes that are unexpectedly unreachable."""
+    problems = worries_of(value, silent)
+    summary = f"{many(len(problems), 'problem needs', 'problems need')} attention" if problems else "all is well"
+    yield summary if value.leader_id else "the cluster appears to be stalled: this node knows of no leader"
     queue = value.work_queue.by_status
     yield f"node {value.node_id} ({value.role}) of cluster {value.cluster_id or '?'}, release {value.version}"
-    leader = f"{value.leader_id} at {value.leader_address or '?'}" if value.leader_id else "none known"
-    yield f"leader {leader}, term {value.term}; voters heard {len(value.voters_heard)} of {len(value.voters)}"
+    leader = f"{value.leader_id} at {value.leader_address or '?'}" if value.leader_id else "unknown"
+    yield f"leader {leader}, term {value.term}; voters reachable {len(value.voters_heard)} of {len(value.voters)}"
     behind = f", {value.lag} behind" if value.lag else ""
     contact = f"last contact {span(value.contact_age_ms)} ago" if value.contact_age_ms < NEVER_MS else "no contact yet"
     yield f"applied {value.applied}{behind}, {contact}, digest {value.digest[:16]}"
-    yield f"peers {value.alive_peers} alive of {value.total_peers}; jobs {pairs(value.jobs) or 'none'}"
+    yield f"nodes {value.alive_peers} alive of {value.total_peers}; jobs {pairs(value.jobs) or 'none'}"
     yield f"work {pairs(queue) or 'none'}"
-    for sentence in worries:
-        yield f"! {sentence}"
+    for problem in problems:
+        yield f"! {problem}"
     if value.totals:
         yield ""
         yield Table(
             ["config", "games", "positions", "trained", "generations", "promotions", "champion"],
             (
                 (
-                    *(called(key, value.branches), t.games, t.positions, t.training_jobs),
-                    *(t.generations, t.promotions, value.champions.get(key, "-")),
+                    *(called(key, value.branches), totals.games, totals.positions, totals.training_jobs),
+                    *(totals.generations, totals.promotions, value.champions.get(key, "-")),
                 )
-                for key, t in beside_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
+                for key, totals in beside_parents(sorted(value.totals.items()), lambda row: row[0], value.branches)
                 if key  # Work items without a config are counted under the empty name.
             ),
         )
 
 
 def worries_of(value: Status, silent: Sequence[Peer]) -> list[str]:
-    """What wants attention, a sentence each."""
+    """Return one message for each problem that needs attention."""
     return [*_silence(value, silent), *_cluster_problems(value), *_node_problems(value)]
 
 
 def _silence(value: Status, silent: Sequence[Peer]) -> Iterator[str]:
     for peer in silent[:MAX_SILENT]:
         since = span(value.clock_ms - peer.heard_at_ms)
-        yield f"{peer.peer} has been silent for {since}; see `ringrift-node why {peer.peer}`"
+        yield f"{peer.peer} has been unreachable for {since}; see `ringrift-node why {peer.peer}`"
     if len(silent) > MAX_SILENT:
-        yield f"{len(silent) - MAX_SILENT} more nodes are silent; `ringrift-node nodes` lists them"
+        yield f"{many(len(silent) - MAX_SILENT, 'more node')} unreachable; see `ringrift-node nodes`"
 
 
 def _cluster_problems(value: Status) -> Iterator[str]:
@@ -89,22 +92,25 @@ def _cluster_problems(value: Status) -> Iterator[str]:
     if value.paused:
         yield f"paused: {value.pause_reason or 'no reason given'}"
     if value.stalled is not None:
-        yield f"nothing runs: {value.stalled.sentence}"
+        yield f"no jobs are running: {value.stalled.sentence}"
     for alarm in value.alarms:
         yield alarm.sentence
 
 
 def _node_problems(value: Status) -> Iterator[str]:
-    """What does not work on the asked node."""
+    """Yield the problems of the node that responded."""
     agent, files = value.managers.job_manager, value.managers.sync_planner
     if value.leader_id is None:
-        yield "no leader is known here: a majority of the voters must run and hear each other (GET /raft/state on each)"
+        yield (
+            "this node knows of no leader: a majority of the voters must be running and able to reach each other "
+            "(check GET /raft/state on each)"
+        )
     elif not value.ready and value.halted is None:
-        yield "this node has still to catch up with the log"
+        yield "this node has not caught up with the Raft log yet"
     if not agent.healthy:
-        yield f"this node runs no jobs: {agent.not_ready or 'its agent has not joined the cluster yet'}"
+        yield f"this node cannot run jobs: {agent.not_ready or 'its agent has not joined the cluster yet'}"
     if files.last_error:
-        yield f"the last look at this node's files failed: {files.last_error}"
+        yield f"the last scan of this node's files failed: {files.last_error}"
     for name, loop in sorted(value.loops.items()):
         if loop.enabled and loop.last_error and not loop.done_by:
             yield f"the last run of {name} failed: {loop.last_error}"

@@ -21,116 +21,123 @@ from ringrift_cluster.client import Client
 from ringrift_cluster.protocol.tokens import Made, NewToken, OwnToken, TokenView
 from statemachine.types import Scope
 
-#: more than a secret and its line end take
+#: Disk space reserved for a secret and its newline.
 ROOM_BYTES = 1024
 
-app = Group(help="API tokens. Needs a token of scope admin, or the configured one.")
+app = Group(help="Manage API tokens. Requires an admin token or the root token.")
 
 
 @app.command("add")
 def create(
     call: CliCall,
-    name: Annotated[str, Argument(help="Its name, in lists and in the events of what it is used for.")],
+    name: Annotated[str, Argument(help="The token name, which appears in lists and in the event log.")],
     scope: Annotated[
         Scope,
         Option(
-            help="read: all reads. submit: reads and the queue. node: what one node sends. admin: everything. "
-            "join: getting a token for a new node, nothing else."
+            help="Permissions of the token. read: read-only access. submit: read access and the work queue. "
+            "node: the requests of one node. admin: full access. join: only obtaining a token for a new node."
         ),
     ] = Scope.READ,
-    node: Annotated[str, Option("--node", help="With --scope node: the node that uses it.")] = "",
-    expires_s: Annotated[float, Option(help="Seconds until it expires; 0 is never.", min=0)] = 0,
-    uses: Annotated[int, Option(help="With --scope join: how many nodes it lets in; 0 is any number.", min=0)] = 0,
+    node: Annotated[str, Option("--node", help="With --scope node: the node that uses the token.")] = "",
+    expires_s: Annotated[float, Option(help="Seconds until the token expires. 0 means never.", min=0)] = 0,
+    uses: Annotated[
+        int, Option(help="With --scope join: the number of nodes that may join. 0 means unlimited.", min=0)
+    ] = 0,
     out: Annotated[
-        Path | None, Option("--out", help="Write the secret into this new file, for its owner alone.")
+        Path | None, Option("--out", help="Write the secret to this new file, readable only by its owner.")
     ] = None,
 ) -> None:
     """Create a token and show its secret once."""
-    wanted = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
+    request = NewToken(name=name, scope=scope, node_id=node, expires_seconds=expires_s, uses=uses)
     if out is None:
-        call.emit(call.client.token_create(wanted), _made_lines)
+        call.emit(call.client.token_create(request), _made_lines)
         return
-    made = create_into(call.client, wanted, out)
-    call.emit(msgspec.structs.replace(made, secret=""), lambda value: [*_made_line(value), f"its secret is in {out}"])
+    created = create_into(call.client, request, out)
+    call.emit(
+        msgspec.structs.replace(created, secret=""), lambda value: [*_made_line(value), f"secret written to {out}"]
+    )
 
 
-def create_into(client: Client, wanted: NewToken, out: Path) -> Made:
-    """Create a token with its secret in a new file. Exits with a sentence where there can be none."""
+def create_into(client: Client, request: NewToken, out: Path) -> Made:
+    """Create a token and write its secret to a new file. Exit with an error if the file cannot be written."""
     path = out.expanduser()
     try:
-        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise _no_file(out, error) from error
-    made = None
+    created = None
     try:
-        # A disk that is full has to say so before there is a token whose secret is lost.
-        os.write(file, bytes(ROOM_BYTES))
-        made = client.token_create(wanted)
-        os.lseek(file, 0, os.SEEK_SET)
-        os.ftruncate(file, os.write(file, f"{made.secret}\n".encode()))
+        # Detect a full disk before creating the token, whose secret would otherwise be lost.
+        os.write(descriptor, bytes(ROOM_BYTES))
+        created = client.token_create(request)
+        os.lseek(descriptor, 0, os.SEEK_SET)
+        os.ftruncate(descriptor, os.write(descriptor, f"{created.secret}\n".encode()))
     except OSError as error:
         raise _no_file(out, error) from error
     finally:
-        os.close(file)
-        if made is None:
+        os.close(descriptor)
+        if created is None:
             path.unlink()
-    return made
+    return created
 
 
 def _no_file(out: Path, error: OSError) -> Exit:
-    return fail(f"{out} cannot be made ({trouble_with(out, error)}); give --out a new file.", EXIT_USAGE)
+    return fail(f"cannot create {out} ({trouble_with(out, error)}); pass a new file name to --out.", EXIT_USAGE)
 
 
 def _made_line(value: Made) -> Iterable[str]:
-    yield f"token {value.name} of scope {value.scope} is made (entry {value.index})"
+    yield f"created token {value.name} with scope {value.scope} (entry {value.index})"
 
 
 def _made_lines(value: Made) -> Iterable[Printable]:
     yield from _made_line(value)
-    yield "its secret, shown this once:"
+    yield "secret (shown only once):"
     yield value.secret
 
 
 @app.command("list")
 def listing(call: CliCall) -> None:
-    """List tokens. Those that have ended stay for a week."""
-    found = call.client.tokens()
+    """List API tokens.
+
+    Expired and revoked tokens remain in the list for a week.
+    """
+    response = call.client.tokens()
 
     def left(row: TokenView) -> str:
-        return span(row.expires_at_ms - found.clock_ms) if row.expires_at_ms else "never"
+        return span(row.expires_at_ms - response.clock_ms) if row.expires_at_ms else "never"
 
     cells: Cells = {
         "expires_in": lambda row: "-" if row.ended else left(row),
         "uses": lambda row: f"{row.used} of {row.uses or 'any'}" if row.scope == Scope.JOIN else "",
     }
     columns = "token=name scope node=node_id expires_in uses bought_with over=ended"
-    call.emit_list(found, columns, cells, note=f"{found.total} tokens")
+    call.emit_list(response, columns, cells, note=f"tokens: {response.total}")
 
 
 @app.command("own")
 def own(call: CliCall) -> None:
-    """Show what the token of this command is good for."""
+    """Show the permissions of the current token."""
     call.emit(call.client.token_own(), _own_lines)
 
 
 def _own_lines(value: OwnToken) -> Iterable[Printable]:
-    name = f"token {value.name}" if value.name else "no token is asked for, so everything"
-    yield f"{name} is good for {', '.join(value.grants)}"
+    name = f"token {value.name}" if value.name else "no token is required, so every request"
+    yield f"{name} is authorized for {', '.join(value.grants)}"
 
 
 @app.command("revoke")
 def revoke(
     call: CliCall,
-    name: Annotated[str, Argument(help="The token; a node's own is called node:ID.")],
+    name: Annotated[str, Argument(help="The token name. A node's token is named node:ID.")],
     reason: Reason = "",
 ) -> None:
-    """End a token at once."""
+    """Revoke a token immediately."""
     outcome = call.client.token_revoke(name, reason)
-    call.emit(outcome, outcome_line(f"token {name} is over"))
+    call.emit(outcome, outcome_line(f"token {name} is revoked"))
     if call.as_json:
         return
     rows = {row.name: row for row in call.client.tokens().tokens}
-    bought = rows[name].bought_with if name in rows else ""
-    if bought in rows and not rows[bought].ended:
-        # A node that still has the join token could get a new one with it.
-        click.echo(f"it was bought with {bought}, which is still good: revoke {bought} too, or its holder comes back")
+    join_token = rows[name].bought_with if name in rows else ""
+    if join_token in rows and not rows[join_token].ended:
+        # A node that still has the join token could use it to obtain a new node token.
+        click.echo(f"the join token that issued it is still valid; revoke {join_token} too, or the node can rejoin")

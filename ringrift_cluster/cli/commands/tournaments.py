@@ -14,11 +14,11 @@ from ringrift_cluster.cli.render.table import Printable, Table
 from ringrift_cluster.protocol.match_plans import PlanFilter
 from ringrift_cluster.protocol.tournaments import MatchView, NewTournament, Tournament, TournamentStarted
 
-app = Group(help="Tournaments of models and baselines.")
+app = Group(help="Run tournaments between models and baselines.")
 
-#: matches that are listed one by one; of more only the open ones are
+#: If a tournament has more matches than this, only the open matches are listed.
 MAX_LISTED = 66
-#: what is above each part of a bracket
+#: The heading of each part of a bracket.
 PARTS = {"": "", "upper": "\nUpper bracket", "lower": "\nLower bracket", "final": "\nFinal"}
 
 
@@ -29,20 +29,25 @@ def start(
     players: Annotated[
         list[str],
         Argument(
-            help="Best first: champion, g12, the first digits of a sha256, random; @gumbel-mcts:64 says how.",
+            help="Players, strongest first: champion, a generation such as g12, a digest prefix, or random. "
+            "A suffix such as @gumbel-mcts:64 selects the search settings.",
             names="model",
         ),
     ],
     form: Annotated[
         str, Option("--format", help="round-robin, single-elimination, double-elimination or swiss.")
     ] = "round-robin",
-    games: Annotated[int, Option(help="Games of one match.", min=1)] = 20,
-    rounds: Annotated[int, Option(help="Rounds of a Swiss tournament; 0: as many as tell one winner.", min=0)] = 0,
-    tournament_id: Annotated[str | None, Option("--id", help="The id. The same id again starts nothing.")] = None,
-    description: Annotated[str, Option(help="What it is for.")] = "",
+    games: Annotated[int, Option(help="Games per match.", min=1)] = 20,
+    rounds: Annotated[
+        int, Option(help="Rounds of a Swiss tournament. 0 plays enough rounds to determine a winner.", min=0)
+    ] = 0,
+    tournament_id: Annotated[
+        str | None, Option("--id", help="Tournament ID. Repeating an ID does not start another tournament.")
+    ] = None,
+    description: Annotated[str, Option(help="Description of the tournament.")] = "",
 ) -> None:
-    """Have 2 to 256 players of a config play each other."""
-    new = NewTournament(
+    """Start a tournament of 2 to 256 players."""
+    request = NewTournament(
         tournament_id=tournament_id,
         config=config,
         players=tuple(players),
@@ -51,7 +56,7 @@ def start(
         rounds=rounds,
         description=description,
     )
-    call.emit(call.client.tournament_start(new), _started_lines)
+    call.emit(call.client.tournament_start(request), _started_lines)
 
 
 def _started_lines(value: TournamentStarted) -> Iterable[Printable]:
@@ -63,10 +68,10 @@ def _started_lines(value: TournamentStarted) -> Iterable[Printable]:
 def show(
     call: CliCall,
     tournament_id: Annotated[
-        str, Argument(help="The tournament; the newest one when left out.", ids="tournament")
+        str, Argument(help="The tournament ID. Default: the newest tournament.", ids="tournament")
     ] = "",
 ) -> None:
-    """Show the standings, and the bracket or the matches."""
+    """Show a tournament's standings and matches."""
     call.emit(call.client.tournament(tournament_id), _tournament_lines)
 
 
@@ -75,8 +80,8 @@ def _tournament_lines(value: Tournament) -> Iterable[Printable]:
         return short(value.names.get(player, player))
 
     result = f", {name(value.winner)} won" if value.winner else f": {value.reason}" if value.reason else ""
-    done = f"{value.matches_done} of {sum('' not in (one.a, one.b) for one in value.matches)} matches are over"
-    yield f"{value.tournament_id} ({value.format}, {value.config}) is {value.status}{result}; {done}"
+    progress = f"{value.matches_done} of {sum('' not in (row.a, row.b) for row in value.matches)} matches finished"
+    yield f"{value.tournament_id} ({value.format}, {value.config}) is {value.status}{result}; {progress}"
     if value.description:
         yield value.description
     yield ""
@@ -93,19 +98,27 @@ def _tournament_lines(value: Tournament) -> Iterable[Printable]:
         if lines := draw(value.matches, part, name):
             yield "\n".join([title, *lines])
     if "elimination" not in value.format:
-        shown = [one for one in value.matches if len(value.matches) <= MAX_LISTED or one.status == "open"]
+        listed_matches = [
+            match_view
+            for match_view in value.matches
+            if len(value.matches) <= MAX_LISTED or match_view.status == "open"
+        ]
         yield ""
         yield Table(
-            ["match", "players", "result", "note"], ([one.match, *_match(one, name), one.note] for one in shown)
+            ["match", "players", "result", "note"],
+            ([match_view.match, *_match(match_view, name), match_view.note] for match_view in listed_matches),
         )
 
 
-def _match(one: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
-    """Who plays, and the result."""
-    if not one.b:
-        return f"{name(one.a or '')} has no opponent", ""
-    score = f"{one.points_a:g}-{one.points_b:g}" if one.games else ""
-    return f"{name(one.a or '')} - {name(one.b)}", score if one.status == "over" else f"{one.status} {score}".strip()
+def _match(match_view: MatchView, name: Callable[[str], str]) -> tuple[str, str]:
+    """Return the `players` and `result` cells of a match."""
+    if not match_view.b:
+        return f"{name(match_view.a or '')} has no opponent", ""
+    score = f"{match_view.points_a:g}-{match_view.points_b:g}" if match_view.games else ""
+    return (
+        f"{name(match_view.a or '')} - {name(match_view.b)}",
+        score if match_view.status == "over" else f"{match_view.status} {score}".strip(),
+    )
 
 
 @app.command("list")
@@ -116,9 +129,9 @@ def listing(
     limit: Limit = 50,
 ) -> None:
     """List tournaments, newest first."""
-    found = call.client.tournaments(PlanFilter(config=config, status=status, limit=limit))
+    response = call.client.tournaments(PlanFilter(config=config, status=status, limit=limit))
     columns = "tournament=tournament_id config format players status winner reason"
-    call.emit_list(found, columns, config=config)
+    call.emit_list(response, columns, config=config)
 
 
 @app.command("cancel")
@@ -127,5 +140,8 @@ def cancel(
     tournament_id: Annotated[str, Argument(help="The tournament ID, or a unique prefix.", ids="tournament")],
     reason: Reason = "",
 ) -> None:
-    """End a tournament. Games that were counted stay in the ratings."""
+    """Cancel a tournament.
+
+    Games that were already recorded still count toward the ratings.
+    """
     call.emit(call.client.tournament_cancel(tournament_id, reason), outcome_line(f"{tournament_id} is cancelled"))

@@ -18,17 +18,19 @@ if TYPE_CHECKING:
     pass
 
 
-voters_app = Group(help="The voters of the cluster.")
+voters_app = Group(help="List, add and remove voting nodes.")
 
-#: states that do not say when the voter answered last
+#: Voter states that do not include the time of the voter's last response.
 UNHEARD = frozenset({"unknown", "heard", "silent"})
 
-Request = Annotated[str, Option("--request-id", help="Repeat an earlier call under its id; it takes effect once.")]
+Request = Annotated[
+    str, Option("--request-id", help="Idempotency key. Reuse the ID of an earlier request to retry it safely.")
+]
 
 
 @voters_app.command("list")
 def list_(call: CliCall) -> None:
-    """List the voters and how much of the log each has."""
+    """List the voters and their replication progress."""
     call.emit(call.client.voters(), voter_lines)
 
 
@@ -46,16 +48,19 @@ def voter_lines(value: VoterList) -> Iterable[Printable]:
     )
     if value.note:
         yield f"! {value.note}"
-    yield f"leader {value.leader_id or 'none'}; decided by entry {value.index}"
+    yield f"leader {value.leader_id or 'none'}; membership set by entry {value.index}"
 
 
 @voters_app.command()
 def add(
     call: CliCall,
-    node_id: Annotated[str, Argument(help="A follower that runs, is caught up and reachable on its raft port.")],
+    node_id: Annotated[str, Argument(help="A running follower that has caught up and is reachable on its Raft port.")],
     request_id: Request = "",
 ) -> None:
-    """Make a follower a voter, once it has caught up. For a voter that moved: record its new address."""
+    """Promote a follower to a voter.
+
+    The follower must have caught up with the Raft log. If the node is already a voter, its new address is recorded.
+    """
     call.emit(call.client.add_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
     call.follow_voters(call.client)
 
@@ -63,15 +68,18 @@ def add(
 @voters_app.command()
 def remove(
     call: CliCall,
-    node_id: Annotated[str, Argument(help="A voter. A leader hands over first.")],
+    node_id: Annotated[str, Argument(help="The voter to remove. A leader first transfers its leadership.")],
     request_id: Request = "",
 ) -> None:
-    """Make a voter a follower. Its log is kept aside."""
+    """Demote a voter to a follower.
+
+    The node's Raft log is moved aside, not deleted.
+    """
     call.emit(call.client.remove_voter(node_id, request_id or uuid.uuid4().hex), _change_lines)
     call.follow_voters(call.client)
 
 
 def _change_lines(value: VotersChanged) -> Iterable[Printable]:
-    yield f"voters from entry {value.index} on: {', '.join(value.voters)}"
+    yield f"voters as of entry {value.index}: {', '.join(value.voters)}"
     if value.warning:
         yield f"! {value.warning}"

@@ -1,4 +1,4 @@
-"""The command that says why an item waits or a node idles."""
+"""The `why` command, which explains why a work item is waiting or a node is idle."""
 
 from __future__ import annotations
 
@@ -16,16 +16,19 @@ from statemachine.query_results import Why
 from statemachine.schema.peers import Peer, PeerStatus
 
 
-def why(call: CliCall, name: Annotated[str, Argument(help="A node or an item.", names="node item")]) -> None:
-    """Say why a node gets no more work, or why an item is where it is, and what ends that."""
+def why(call: CliCall, name: Annotated[str, Argument(help="A node ID or a work item ID.", names="node item")]) -> None:
+    """Explain why a node is idle or a work item is waiting.
+
+    The output also describes what has to happen for that to change.
+    """
     try:
         view = call.client.peer(name)
     except NotFound:
         call.emit(_of_item(call.client, name), lines_of)
         return
     if view.why is None:
-        raise fail("the node that answered is of an older release and does not say it.", EXIT_UNAVAILABLE)
-    call.emit(view.why, lambda found: chain(lines_of(found), _gpus(call, view.peer)))
+        raise fail("the responding node runs an older release that does not support `why` for nodes.", EXIT_UNAVAILABLE)
+    call.emit(view.why, lambda explanation: chain(lines_of(explanation), _gpus(call, view.peer)))
 
 
 def _of_item(client: Client, name: str) -> Why:
@@ -34,30 +37,30 @@ def _of_item(client: Client, name: str) -> Why:
     except NotFound as error:
         if (work_id := expand(client, "item", name)) != name:
             return client.why(work_id)
-        near = nearest_names(client, name, "node", "item")
-        raise fail(f"no node and no item is called {name!r}{near}.", EXIT_NOT_FOUND) from error
+        suggestions = nearest_names(client, name, "node", "item")
+        raise fail(f"unknown node or work item {name!r}{suggestions}.", EXIT_NOT_FOUND) from error
 
 
 def _gpus(call: CliCall, peer: Peer) -> Iterable[Printable]:
-    """What is taken of a node's GPUs; nothing where no GPU tells it."""
+    """Yield the memory usage of each GPU of a node, or nothing if the usage is unavailable."""
     if not peer.facts.gpus or peer.status is not PeerStatus.ALIVE:
         return
     # These lines are optional, so the command waits only briefly for a node that is unreachable.
     with call.connect(retry_s=0.5) as client:
         try:
-            found = client.gpu_use(peer.peer).gpus
+            gpus = client.gpu_use(peer.peer).gpus
         except ClientError:
-            return  # it is away, or of an older release
-    for number, gpu in enumerate(found):
-        parts = [f"{job} {size(taken)}" for job, taken in gpu.jobs.items()]
-        parts += [f"others {size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
-        taken = f"{size(gpu.used_bytes)} of {size(gpu.memory_bytes)} taken"
-        yield f"  GPU {number} {gpu.name}: {taken}{': ' if parts else ''}{', '.join(parts)}"
+            return  # The node is unreachable or runs an older release.
+    for number, gpu in enumerate(gpus):
+        parts = [f"{job} {size(usage)}" for job, usage in gpu.jobs.items()]
+        parts += [f"other processes {size(gpu.foreign_bytes)}"] if gpu.foreign_bytes else []
+        usage = f"{size(gpu.used_bytes)} of {size(gpu.memory_bytes)} used"
+        yield f"  GPU {number} {gpu.name}: {usage}{': ' if parts else ''}{', '.join(parts)}"
 
 
 def lines_of(value: Why) -> Iterable[Printable]:
-    """The sentence, and below it the reasons that it does not have."""
+    """Yield the summary, followed by each reason that the summary does not already mention."""
     yield value.sentence
-    for one in value.reasons:
-        if one.detail.partition("; ")[0] not in value.sentence:
-            yield f"  {one.code} ({one.count}): {one.detail}"
+    for reason in value.reasons:
+        if reason.detail.partition("; ")[0] not in value.sentence:
+            yield f"  {reason.code} ({reason.count}): {reason.detail}"

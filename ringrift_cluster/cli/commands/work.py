@@ -39,16 +39,16 @@ from ringrift_cluster.protocol.decoding import decode_values, describe_error
 from ringrift_cluster.protocol.work import Added, AddedItems, NewInput, NewItems, NewWork, WorkFilter, WorkView
 from statemachine.types import HEX, Needs
 
-app = Group(help="The queue of work items.")
+app = Group(help="Add, inspect, cancel and retry work items.")
 
 
 @app.command("add")
 def add(
     call: CliCall,
-    work_type: Annotated[str | None, Argument(help="selfplay, training, evaluation, or a type of your own.")] = None,
+    work_type: Annotated[str | None, Argument(help="selfplay, training, evaluation, or a custom work type.")] = None,
     config: Annotated[str, Option(help="Game config, such as hex8_2p.", names="config")] = "",
     template: Annotated[
-        str, Option(help="The template that starts its program: NAME of the setting template/NAME.", names="template")
+        str, Option(help="Job template to run: the NAME of a template/NAME setting.", names="template")
     ] = "",
     param: Params = None,
     input_: Annotated[
@@ -56,59 +56,64 @@ def add(
         Option(
             "--input",
             "-i",
-            help="NAME=DIGEST (of a model its first digits), NAME=FILE (it is uploaded), or NAME=ITEM:OUTPUT.",
+            help="An input: NAME=DIGEST (a prefix is enough for a model), NAME=FILE (uploads the file), "
+            "or NAME=ITEM:OUTPUT (an output of another work item).",
         ),
     ] = None,
-    needs: Annotated[str, Option(help="What it takes, such as gpus=1,vram_bytes=8GiB,labels=fast.")] = "",
-    depends_on: Annotated[list[str] | None, Option(help="Items that must complete before it starts.")] = None,
-    priority: Annotated[int, Option(help="Higher goes first.", min=0, max=1000)] = 50,
-    work_id: Annotated[str | None, Option("--id", help="The id. Adding the same id again adds nothing.")] = None,
-    count: Annotated[int, Option(help="How many such items.", min=1, max=1000)] = 1,
-    file: Annotated[str | None, Option(help="Items in JSON, as a list or one a line: @FILE, or - for stdin.")] = None,
+    needs: Annotated[str, Option(help="Resource requirements, such as gpus=1,vram_bytes=8GiB,labels=fast.")] = "",
+    depends_on: Annotated[list[str] | None, Option(help="Work items that must complete first.")] = None,
+    priority: Annotated[int, Option(help="Items with a higher priority run first.", min=0, max=1000)] = 50,
+    work_id: Annotated[
+        str | None, Option("--id", help="Work item ID. Adding an item again with the same ID has no effect.")
+    ] = None,
+    count: Annotated[int, Option(help="Number of identical items to queue.", min=1, max=1000)] = 1,
+    file: Annotated[
+        str | None, Option(help="Read items from a JSON array or JSON Lines: @FILE, or - for stdin.")
+    ] = None,
     force: ForceConfig = False,
 ) -> None:
-    """Queue one item, several equal ones, or those of a file."""
+    """Queue one or more work items."""
     if (file is None) == (work_type is None):
-        raise fail("work add takes a work type, or --file with items.", EXIT_USAGE)
+        raise fail("work add requires either a work type or --file, but not both.", EXIT_USAGE)
     if file is not None:
         items = _items_of(file)
     else:
-        one = NewWork(
+        base_item = NewWork(
             work_type=work_type or "",
             work_id=work_id,
             config=config,
             template=template,
             params=dict(name_and_value(text, "--param") for text in param or ()),
             needs=_needs_of(needs),
-            depends_on=tuple(one for text in depends_on or () for one in text.split(",")),
+            depends_on=tuple(dependency for text in depends_on or () for dependency in text.split(",")),
             priority=priority,
         )
-        items = [one] if count == 1 else [_numbered(one, number) for number in range(1, count + 1)]
+        items = [base_item] if count == 1 else [_numbered(base_item, number) for number in range(1, count + 1)]
     refuse_mistyped_configs(call.client, (item.config for item in items if isinstance(item.config, str)), force=force)
     if input_:
-        given = tuple(_input_of(text, config, call.client) for text in input_)
-        items = [msgspec.structs.replace(item, inputs=(*item.inputs, *given)) for item in items]
+        inputs = tuple(_input_of(text, config, call.client) for text in input_)
+        items = [msgspec.structs.replace(item, inputs=(*item.inputs, *inputs)) for item in items]
     if len(items) == 1:
         call.emit(call.client.work_add(items[0]), _added_line)
         return
-    answer = call.client.work_add_many(items)
-    call.emit(answer, _added_lines)
-    if answer.rejected:
+    response = call.client.work_add_many(items)
+    call.emit(response, _added_lines)
+    if response.rejected:
         raise Exit(EXIT_REFUSED)
 
 
 def bytes_of(text: str) -> int:
-    """Read `8589934592`, `8GiB`, `8G` (the same) or `8GB`, which is 8,000,000,000. Exits with a sentence otherwise."""
-    found = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *(?:([kmgt])(i?)(b?))?b?", text.strip().lower())
-    if found is None:
-        raise fail(f"--needs: {text!r} is no size; write 8GiB or a number of bytes.", EXIT_USAGE)
-    number, unit, binary, suffix = found.groups()
+    """Parse a size such as `8589934592`, `8GiB`, `8G` (the same) or `8GB` (decimal), or exit with a usage error."""
+    match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *(?:([kmgt])(i?)(b?))?b?", text.strip().lower())
+    if match is None:
+        raise fail(f"invalid size {text!r} in --needs; expected a number of bytes or a size such as 8GiB.", EXIT_USAGE)
+    number, unit, binary, suffix = match.groups()
     base = 1000.0 if suffix and not binary else 1024.0
     return round(float(number) * base ** (" kmgt".index(unit) if unit else 0))
 
 
 def _needs_of(text: str) -> Needs | None:
-    """`gpus=1,labels=fast,labels=nvlink` as the needs of an item."""
+    """Parse a `--needs` value such as `gpus=1,labels=fast,labels=nvlink`."""
     if not text:
         return None
     fields: dict[str, str | list[str]] = {}
@@ -122,11 +127,11 @@ def _needs_of(text: str) -> Needs | None:
     try:
         return msgspec.convert(fields, Needs, strict=False)
     except msgspec.ValidationError as error:
-        raise fail(f"--needs: {describe_error(error, Needs)}.", EXIT_USAGE) from error
+        raise fail(f"invalid --needs: {describe_error(error, Needs)}.", EXIT_USAGE) from error
 
 
 def _input_of(text: str, config: str, client: Client) -> NewInput:
-    """An input from NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT. A file is uploaded."""
+    """Parse NAME=DIGEST, NAME=FILE or NAME=ITEM:OUTPUT into an input, and upload the file if one is named."""
     name, value = name_and_value(text, "--input")
     if re.fullmatch(HEX, value):
         return NewInput(name, digest=value)
@@ -137,28 +142,30 @@ def _input_of(text: str, config: str, client: Client) -> NewInput:
         return NewInput(name, digest=client.model(value).model.digest)
     work, colon, output = value.rpartition(":")
     if not colon:
-        raise fail(f"--input {name}: {value} is no sha256, no file, and names no item as ITEM:OUTPUT.", EXIT_USAGE)
+        raise fail(
+            f"invalid --input {text!r}: expected an existing file, a SHA-256 digest, or ITEM:OUTPUT.", EXIT_USAGE
+        )
     return NewInput(name, work=work, output=output)
 
 
 def _items_of(file: str) -> list[NewWork]:
-    """The items of a file. Tables saved as JSON have null for an empty cell, and 60.0 or "60" for 60."""
+    """Read work items from a file. Accept exported tables, which have null for empty cells and 60.0 or "60" for 60."""
     try:
         values = _cleaned(text_files.parse_json_lines(read_text(file)))
         if len(values) > 1 or not isinstance(values[0], list | dict):
             return decode_values(values, list[NewWork])
-        whole = values[0]
-        if isinstance(whole, list):
-            return decode_values(whole, list[NewWork])
-        return decode_values(whole, NewItems).items if "items" in whole else [decode_values(whole, NewWork)]
+        document = values[0]
+        if isinstance(document, list):
+            return decode_values(document, list[NewWork])
+        return decode_values(document, NewItems).items if "items" in document else [decode_values(document, NewWork)]
     except ValueError as error:
-        raise fail(f"the items of {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
+        raise fail(f"invalid work items in {file.lstrip('@')}: {error}.", EXIT_USAGE) from error
 
 
 def _cleaned(value: Any) -> Any:
-    """JSON without what an empty cell or a column of numbers adds to it."""
+    """Remove null fields from a JSON value and convert whole-number floats to integers, recursively."""
     if isinstance(value, dict):
-        return {name: _cleaned(below) for name, below in value.items() if below is not None}
+        return {name: _cleaned(child) for name, child in value.items() if child is not None}
     if isinstance(value, list):
         return list(map(_cleaned, value))
     return int(value) if isinstance(value, float) and value.is_integer() else value
@@ -169,7 +176,7 @@ def _numbered(item: NewWork, number: int) -> NewWork:
 
 
 def _added_line(value: Added) -> Iterable[Printable]:
-    yield f"{value.work_id} was there already" if value.repeat else f"{value.work_id} is queued"
+    yield f"{value.work_id} already exists" if value.repeat else f"{value.work_id} is queued"
     if value.note:
         yield value.note
 
@@ -178,21 +185,24 @@ def _added_lines(value: AddedItems) -> Iterable[Printable]:
     for row in value.results:
         yield f"{row.work_id}: {row.code}: {row.detail}" if row.code else row.work_id
     yield from dict.fromkeys(row.note for row in value.results if row.note)
-    yield f"{value.count} queued, {value.rejected} refused (entry {value.index})"
+    yield f"{value.count} queued, {value.rejected} rejected (entry {value.index})"
 
 
 @app.command("list")
 def listing(
     call: CliCall,
     status: Annotated[str, Option(help="pending, claimed, running, completed, failed, cancelled, expired.")] = "",
-    work_type: Annotated[str, Option("--type", help="Only this type.")] = "",
+    work_type: Annotated[str, Option("--type", help="Show only this work type.")] = "",
     config: OfConfig = "",
     limit: Limit = 50,
-    after: Annotated[str, Option(help="Continue after this id.")] = "",
+    after: Annotated[str, Option(help="Continue the list after this work item ID.")] = "",
 ) -> None:
-    """List items, newest first, and when they ended or were added."""
+    """List work items, newest first.
+
+    The `when` column shows when an item finished or, if it has not finished, when it was added.
+    """
     query = WorkFilter(status=status, work_type=work_type, config=config, limit=limit, after=after)
-    found = call.client.work_list(query)
+    page = call.client.work_list(query)
     columns = (
         "work=spec.work type=spec.work_type config=spec.config status when:ago priority=spec.priority attempts job "
         "reason"
@@ -201,18 +211,18 @@ def listing(
         "when": lambda row: row.finished_at_ms or row.created_at_ms,
         "attempts": lambda row: f"{row.attempts}/{row.spec.max_attempts}",
     }
-    note = f"there is more: --after {found.next}" if found.next else ""
-    call.emit_list(found, columns, cells, note=note, config=config)
-    if work_type and not found.items:
+    note = f"more results: use --after {page.next}" if page.next else ""
+    call.emit_list(page, columns, cells, note=note, config=config)
+    if work_type and not page.items:
         newest = call.client.work_list(WorkFilter(limit=1000)).items
         note_others("type", work_type, (row.spec.work_type for row in newest))
 
 
 @app.command("show")
 def show(call: CliCall, work_id: Item) -> None:
-    """Show one item, and what it waits for or how it ended."""
-    found = call.client.work(work_id)
-    call.emit(found, lambda value: _item_details(value, call.client.raft_state().clock_ms))
+    """Show a work item's status and result."""
+    view = call.client.work(work_id)
+    call.emit(view, lambda value: _item_details(value, call.client.raft_state().clock_ms))
 
 
 def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
@@ -234,7 +244,7 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
         "reason": "" if row.reason in value.why.sentence else one_line(row.reason),
         "counts": pairs(row.counts),
         "metrics": pairs(row.metrics),
-        "makes": _made_again(value),
+        "reproduces": _made_again(value),
         "model": " against ".join(value.names[i.digest] for i in spec.inputs if i.digest in value.names),
         **(
             dict(lines_about(value.derivation, value.names, row.finished_at_ms or clock_ms)) if value.derivation else {}
@@ -251,23 +261,27 @@ def _item_details(value: WorkView, clock_ms: int) -> Iterable[Printable]:
 
 
 def _made_again(value: WorkView) -> str:
-    """Which model an item makes again, and whether it has become the same."""
-    if not (again := value.work.reproduces):
+    """Describe which model a work item reproduces, and whether the result is identical."""
+    if not (reproduction := value.work.reproduces):
         return ""
-    name = f"{value.names.get(again.model, short(again.model))} again"
-    made = [output.digest for output in (value.job.outputs if value.job else ()) if output.kind == "model"]
-    if not made:
+    name = value.names.get(reproduction.model, short(reproduction.model))
+    output_digests = [output.digest for output in (value.job.outputs if value.job else ()) if output.kind == "model"]
+    if not output_digests:
         return name
-    return f"{name}, byte for byte" if again.model in made else f"{name}, with other bytes: {made[0]}"
+    return (
+        f"{name}, identical byte for byte"
+        if reproduction.model in output_digests
+        else f"{name}, but the result differs: {output_digests[0]}"
+    )
 
 
 @app.command("cancel")
 def cancel(call: CliCall, work_id: Item, reason: Reason = "") -> None:
-    """Cancel an item and stop its running job."""
+    """Cancel a work item and stop its running job."""
     call.emit(call.client.work_cancel(work_id, reason), outcome_line(f"{work_id} is cancelled"))
 
 
 @app.command("retry")
 def retry(call: CliCall, work_id: Item, reason: Reason = "") -> None:
-    """Queue an ended item again. It gets all its attempts."""
+    """Requeue a finished work item and reset its attempts."""
     call.emit(call.client.work_retry(work_id, reason), outcome_line(f"{work_id} is pending again"))

@@ -1,4 +1,4 @@
-"""Commands of click, made of typed functions: the signature has the parameters, the docstring is the help."""
+"""Builds click commands from typed functions. The signature defines the parameters and the docstring is the help."""
 
 from __future__ import annotations
 
@@ -44,10 +44,10 @@ class AliasedOption(click.Option):
 
 
 class Argument:
-    """What a signature cannot say of a positional parameter.
+    """Metadata of a positional argument that its type annotation cannot express.
 
-    `names` are the kinds of things whose names Tab offers, as in `resource_names.KINDS`; `more` is for click.
-    `ids` is the kind of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`.
+    `names` lists the resource kinds (see `resource_names.KINDS`) whose names shell completion offers. `ids` is the kind
+    of resource whose ID can be abbreviated to a unique prefix; see `id_prefixes`. `more` is passed to click.
     """
 
     made: Callable[..., click.Parameter] = click.Argument
@@ -68,17 +68,17 @@ class Argument:
             more["shell_complete"] = partial(_complete, names)
 
     def named(self, name: str, kind: Any) -> list[str]:
-        """The declaration for click, of the parameter of this name."""
+        """Return the click declarations for the function parameter `name`."""
         return [name]
 
 
-def _complete(names: str, context: click.Context, param: click.Parameter, begin: str) -> list[Any]:
+def _complete(names: str, context: click.Context, param: click.Parameter, prefix: str) -> list[Any]:
     """Complete a resource name with the function that the application stores in the context."""
-    return list(context.obj(names, context.params, begin))
+    return list(context.obj(names, context.params, prefix))
 
 
 class Option(Argument):
-    """The same for an option. Without flags it is called like its parameter."""
+    """Metadata of an option. If no flags are given, the flag is derived from the parameter name."""
 
     made = AliasedOption
 
@@ -88,17 +88,17 @@ class Option(Argument):
 
 
 class OneOf(click.Choice[Any]):
-    """The values of an enum; click alone takes their names."""
+    """A choice among the values of an enum. By default, click accepts the member names instead."""
 
     def normalize_choice(self, choice: Any, ctx: click.Context | None) -> str:
         return super().normalize_choice(choice.value if isinstance(choice, Enum) else choice, ctx)
 
 
 class Command(click.Command):
-    """A command whose parameters are read from the signature of its function, once they are needed.
+    """A command whose parameters are read lazily from the signature of its function.
 
-    A parameter that is a dataclass stands for options with the names of its fields, which come last. It is a context
-    in which the function runs.
+    A dataclass parameter expands to one option per field, and these options are listed last. The dataclass instance is
+    entered as a context manager while the function runs.
 
     A game config is accepted both as a positional argument and as `--config`. `config_first` marks a command whose
     first argument can be a config although it has another name.
@@ -125,16 +125,16 @@ class Command(click.Command):
 
     @cached_property
     def _shared(self) -> dict[str, type]:
-        """The parameters that are dataclasses."""
-        kinds = {name: one.annotation for name, one in self._signature.items()}
+        """The dataclass parameters of the function, by name."""
+        kinds = {name: parameter.annotation for name, parameter in self._signature.items()}
         return {name: kind for name, kind in kinds.items() if isinstance(kind, type) and is_dataclass(kind)}
 
     @cached_property
     def params(self) -> list[click.Parameter]:  # type: ignore[override]
-        own = [one for name, one in self._signature.items() if name not in self._shared]
+        parameters = [parameter for name, parameter in self._signature.items() if name not in self._shared]
         for kind in self._shared.values():
-            own += inspect.signature(kind, eval_str=True).parameters.values()
-        params = [_parameter(one) for one in own]
+            parameters += inspect.signature(kind, eval_str=True).parameters.values()
+        params = [_parameter(parameter) for parameter in parameters]
         params += self._other_config_form(params)
         if self._watchable and self._shared:
             help_text = "Refresh every 2 seconds until interrupted."
@@ -159,23 +159,28 @@ class Command(click.Command):
                 args = [config, *args]
         return super().parse_args(ctx, args)
 
-    def _run(self, *, watch: bool = False, config_argument: str | None = None, **given: Any) -> None:
+    def _run(self, *, watch: bool = False, config_argument: str | None = None, **arguments: Any) -> None:
         if config_argument is not None:
-            if given["config"] and given["config"] != config_argument:
-                raise click.UsageError(f"Two game configs were given: {config_argument!r} and {given['config']!r}.")
-            given["config"] = config_argument
+            if arguments["config"] and arguments["config"] != config_argument:
+                raise click.UsageError(f"Two game configs were given: {config_argument!r} and {arguments['config']!r}.")
+            arguments["config"] = config_argument
         if watch:
             from ringrift_cluster.cli.core.watch import watch as repeat
 
-            repeat(lambda: self._run_once(**given), as_json=given["as_json"] or given["output_format"] == "json")
+            repeat(
+                lambda: self._run_once(**arguments),
+                as_json=arguments["as_json"] or arguments["output_format"] == "json",
+            )
         else:
-            self._run_once(**given)
+            self._run_once(**arguments)
 
-    def _run_once(self, **given: Any) -> None:
+    def _run_once(self, **arguments: Any) -> None:
         with ExitStack() as contexts:
             for name, kind in self._shared.items():
-                made = kind(**{one: given.pop(one) for one in inspect.signature(kind).parameters})
-                given[name] = contexts.enter_context(made)
+                instance = kind(
+                    **{field_name: arguments.pop(field_name) for field_name in inspect.signature(kind).parameters}
+                )
+                arguments[name] = contexts.enter_context(instance)
             id_kinds = {
                 name: declaration.ids
                 for name, parameter in self._signature.items()
@@ -185,23 +190,23 @@ class Command(click.Command):
             if id_kinds:
                 from ringrift_cluster.cli.core.id_prefixes import run_with_prefixes
 
-                run_with_prefixes(self._function, given, id_kinds)
+                run_with_prefixes(self._function, arguments, id_kinds)
             else:
-                self._function(**given)
+                self._function(**arguments)
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the function, now that its module is imported."""
-        if not gc.isenabled():  # by `main`
+        """Re-enable garbage collection now that the command's module is imported, and run the command."""
+        if not gc.isenabled():  # `main` disables it during imports.
             gc.freeze()
             gc.enable()
         return super().invoke(ctx)
 
 
 class Group(click.Group):
-    """Commands of one subject. It names them when somebody types one that it does not have."""
+    """A command group that suggests its commands when the user types an unknown one."""
 
     def command(self, name: str = "", **more: Any) -> Callable[[F], F]:  # type: ignore[override]
-        """Add the decorated function as a command; without a name it is called like the function."""
+        """Register the decorated function as a command. The name defaults to the function's name."""
 
         def add(function: F) -> F:
             self.add_command(Command(name or function.__name__, function, **more))
@@ -210,75 +215,88 @@ class Group(click.Group):
         return add
 
     def alone(self, name: str) -> None:
-        """Have the group do what its command of this name does when none is typed; it takes the options of that."""
+        """Make `name` the default command, which runs if no subcommand is given. The group accepts its options."""
         command = self.commands[name]
-        self.params = [one for one in command.params if isinstance(one, click.Option)]
+        self.params = [param for param in command.params if isinstance(param, click.Option)]
         self.invoke_without_command, self.no_args_is_help = True, False
 
-        def run(**given: Any) -> None:
+        def run(**options: Any) -> None:
             context = click.get_current_context()
             if context.invoked_subcommand is None and command.callback is not None:
-                command.callback(**given)
-            for one in given:
-                if context.invoked_subcommand and context.get_parameter_source(one) is ParameterSource.COMMANDLINE:
+                command.callback(**options)
+            for option_name in options:
+                if (
+                    context.invoked_subcommand
+                    and context.get_parameter_source(option_name) is ParameterSource.COMMANDLINE
+                ):
                     context.fail(f"Give the options after {context.invoked_subcommand!r}.")
 
         self.callback = run
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """In the order of the file, which begins with what is used most."""
+        """Return the command names in definition order, which puts the most used commands first."""
         return [*self.commands]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        found = super().get_command(ctx, cmd_name)
-        if found is None and not ctx.resilient_parsing and not cmd_name.startswith("-"):
-            near = self.meant(cmd_name, ctx)
-            said = f"did you mean {' or '.join(near)}?" if near else f"there are {', '.join(self.forms(ctx))}."
-            ctx.fail(f"No such command {cmd_name!r}; {said}")
-        return found
+        command = super().get_command(ctx, cmd_name)
+        if command is None and not ctx.resilient_parsing and not cmd_name.startswith("-"):
+            suggestions = self.meant(cmd_name, ctx)
+            hint = (
+                f"did you mean {' or '.join(suggestions)}?"
+                if suggestions
+                else f"available commands: {', '.join(self.forms(ctx))}."
+            )
+            ctx.fail(f"No such command {cmd_name!r}; {hint}")
+        return command
 
     def meant(self, word: str, ctx: click.Context) -> list[str]:
-        """The commands that somebody probably means by a word that is none."""
+        """Return the commands whose names resemble the unknown command `word`."""
         return similar(word, (name for name, command in self.commands.items() if not command.hidden))
 
     def forms(self, ctx: click.Context) -> list[str]:
-        """The commands with their arguments."""
+        """Return the name and arguments of each visible command."""
         return [
-            " ".join([name, *one.collect_usage_pieces(ctx)[1:]])
-            for name, one in self.commands.items()
-            if not one.hidden
+            " ".join([name, *command.collect_usage_pieces(ctx)[1:]])
+            for name, command in self.commands.items()
+            if not command.hidden
         ]
 
 
-def _parameter(one: inspect.Parameter) -> click.Parameter:
-    kind, said = get_args(one.annotation) if get_origin(one.annotation) is Annotated else (one.annotation, Option())
+def _parameter(parameter: inspect.Parameter) -> click.Parameter:
+    kind, declaration = (
+        get_args(parameter.annotation)
+        if get_origin(parameter.annotation) is Annotated
+        else (parameter.annotation, Option())
+    )
     kinds = [part for part in get_args(kind) if part is not NoneType]
     if NoneType in get_args(kind):
         (kind,) = kinds
-    more = dict(said.more)
-    many = get_origin(kind) is list
-    if many:
+    click_options = dict(declaration.more)
+    is_list = get_origin(kind) is list
+    if is_list:
         (kind,) = get_args(kind)
-        more |= {"nargs": -1} if said.made is click.Argument else {"multiple": True}
-        # click has an empty tuple for what was left out.
-        more["callback"] = lambda context, param, values: list(values) or one.default
-    if one.default is inspect.Parameter.empty:
-        more["required"] = True
+        click_options |= {"nargs": -1} if declaration.made is click.Argument else {"multiple": True}
+        # click passes an empty tuple for an omitted parameter.
+        click_options["callback"] = lambda context, param, values: list(values) or parameter.default
+    if parameter.default is inspect.Parameter.empty:
+        click_options["required"] = True
     else:
-        more["default"] = one.default.value if isinstance(one.default, Enum) else one.default
-    if said.made is AliasedOption:
-        more.setdefault("show_default", kind is not bool and one.default not in (None, "", 0))
-        more.setdefault("show_envvar", True)
-        more["is_flag"] = kind is bool
-    made: click.Parameter = said.made(said.named(one.name, kind), type=said.parser or _type(kind, said), **more)
-    return made
+        click_options["default"] = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
+    if declaration.made is AliasedOption:
+        click_options.setdefault("show_default", kind is not bool and parameter.default not in (None, "", 0))
+        click_options.setdefault("show_envvar", True)
+        click_options["is_flag"] = kind is bool
+    click_parameter: click.Parameter = declaration.made(
+        declaration.named(parameter.name, kind), type=declaration.parser or _type(kind, declaration), **click_options
+    )
+    return click_parameter
 
 
-def _type(kind: Any, said: Argument) -> Any:
+def _type(kind: Any, declaration: Argument) -> Any:
     if kind is Path:
         return click.Path(path_type=Path)
     if isinstance(kind, type) and issubclass(kind, Enum):
         return OneOf(kind, case_sensitive=False)
-    if (said.min, said.max) != (None, None):
-        return (click.IntRange if kind is int else click.FloatRange)(said.min, said.max)  # type: ignore[arg-type]
+    if (declaration.min, declaration.max) != (None, None):
+        return (click.IntRange if kind is int else click.FloatRange)(declaration.min, declaration.max)  # type: ignore[arg-type]
     return kind

@@ -1,4 +1,4 @@
-"""What Tab completes: names that exist in the cluster, and the file that has a shell ask for them."""
+"""Shell completion: completes the names of cluster resources and installs the completion scripts."""
 
 from __future__ import annotations
 
@@ -26,31 +26,38 @@ from ringrift_cluster.cli.core.resource_names import KINDS
 from ringrift_cluster.client import ClientError
 
 NAME = "ringrift-node"
-#: the variable in which click expects what a shell wants
+#: The environment variable through which the shell sends completion requests to click.
 VARIABLE = "_RINGRIFT_NODE_COMPLETE"
-#: who presses Tab waits no longer
+#: Timeout for the cluster request that a Tab press triggers.
 PATIENCE_S = 1.0
 SHELLS = ("bash", "zsh", "fish")
 #: The script needs `compdef`. It is sourced, because through `fpath` it registers itself again and loses a Tab press.
 ZSH_LINE = "(( $+functions[compdef] )) || {{ autoload -Uz compinit; compinit; }}; source {}"
 
 
-def names(kinds: str, given: dict[str, Any], begin: str) -> list[CompletionItem[str]]:
-    """The names of these kinds that begin so; none when no node answers at once, and nothing is printed then."""
-    call = CliCall(**{one.name: given[one.name] for one in fields(CliCall) if given.get(one.name) is not None})
+def names(kinds: str, params: dict[str, Any], prefix: str) -> list[CompletionItem[str]]:
+    """Return the resource names of the given kinds that start with `begin`.
+
+    If no node responds quickly, return an empty list and print no error.
+    """
+    call = CliCall(
+        **{entry.name: params[entry.name] for entry in fields(CliCall) if params.get(entry.name) is not None}
+    )
     with redirect_stderr(StringIO()):
         try:
             with call.connect(timeout_s=PATIENCE_S, retry_s=0.0) as client:
-                found = [one for kind in kinds.split() for one in KINDS[kind](client, given.get("config") or "")]
+                candidates = [
+                    entry for kind in kinds.split() for entry in KINDS[kind](client, params.get("config") or "")
+                ]
         except (ClientError, Exit):
             return []
-    items = [one if isinstance(one, CompletionItem) else CompletionItem(one) for one in found]
-    return [one for one in items if one.value.startswith(begin)]
+    items = [entry if isinstance(entry, CompletionItem) else CompletionItem(entry) for entry in candidates]
+    return [entry for entry in items if entry.value.startswith(prefix)]
 
 
 @add_completion_class
 class Bash(BashComplete):
-    """Bash takes `:` and `=` for words of their own, and replaces only what follows them."""
+    """Bash completion that rejoins words split at `:` and `=`, because Bash replaces only the text after them."""
 
     _before = ""
 
@@ -71,25 +78,25 @@ class Bash(BashComplete):
 
 
 def answer_former(cli: click.Command, shell: str) -> bool:
-    """Answer a file that an earlier release installed, which asks otherwise; whether there is something to offer."""
+    """Respond to a completion script installed by an earlier release, and return whether there are completions."""
     if shell == "bash":
         bash = Bash(cli, {}, NAME, VARIABLE)
         items = bash.get_completions(*bash.get_completion_args())
-        click.echo("\n".join(bash.format_completion(one).partition(",")[2] for one in items))
+        click.echo("\n".join(bash.format_completion(item).partition(",")[2] for item in items))
         return bool(items)
     typed = os.environ.get("_TYPER_COMPLETE_ARGS", "")
     words = [*split_arg_string(typed)[1:], *([""] if typed.endswith(" ") else [])]
     items = ShellComplete(cli, {}, NAME, VARIABLE).get_completions(words[:-1], words[-1] if words else "")
     if shell == "zsh":
-        click.echo(shlex.join(["compadd", "-U", "--", *(one.value for one in items)]))
+        click.echo(shlex.join(["compadd", "-U", "--", *(item.value for item in items)]))
     elif os.environ.get("_TYPER_COMPLETE_FISH_ACTION") == "get-args":
-        click.echo("\n".join(one.value for one in items))
+        click.echo("\n".join(item.value for item in items))
     return bool(items)
 
 
 def _shell() -> str:
-    """The shell that runs this command, or that of the user."""
-    import psutil  # not needed to answer a Tab press
+    """Return the shell that started this command, or the user's login shell."""
+    import psutil  # Imported here to keep Tab completion fast.
 
     try:
         running = psutil.Process(os.getppid()).name().removeprefix("-")
@@ -97,18 +104,18 @@ def _shell() -> str:
         running = ""
     shell = running if running in SHELLS else Path(os.environ.get("SHELL", "")).name
     if shell not in SHELLS:
-        raise fail(f"{shell or 'this shell'!r} is none of {', '.join(SHELLS)}.", EXIT_USAGE)
+        raise fail(f"unsupported shell {shell or 'unknown'!r}; expected one of {', '.join(SHELLS)}.", EXIT_USAGE)
     return shell
 
 
 def _script(shell: str) -> str:
-    made = get_completion_class(shell)
-    assert made is not None  # click has one for each of SHELLS
-    return made(click.Command(NAME), {}, NAME, VARIABLE).source()
+    completion_class = get_completion_class(shell)
+    assert completion_class is not None  # click supports every shell in SHELLS.
+    return completion_class(click.Command(NAME), {}, NAME, VARIABLE).source()
 
 
 def show() -> None:
-    """Print what `install` writes."""
+    """Print the completion script for this user's shell."""
     click.echo(_script(_shell()))
 
 
@@ -134,12 +141,12 @@ def install() -> None:
             quoted = "'" + str(script).replace("'", "'\\''") + "'"
             _append_once(startup, ZSH_LINE.format(quoted) if shell == "zsh" else f"source {quoted}")
     except OSError as error:
-        raise fail(f"{error.filename} cannot be written ({error.strerror}).", EXIT_USAGE) from error
-    click.echo(f"{script} is written; Tab completes in each new {shell}")
+        raise fail(f"cannot write {error.filename} ({error.strerror}).", EXIT_USAGE) from error
+    click.echo(f"wrote {script}; Tab completion is available in new {shell} sessions")
 
 
 def _append_once(path: Path, line: str) -> None:
-    """Append a line to a file of any encoding, unless the file has it. Raises OSError."""
+    """Append a line to a file of any encoding, unless the file already contains the line. Raises OSError."""
     content, encoded = path.read_bytes() if path.exists() else b"", os.fsencode(line)
     if encoded not in content:
         with path.open("ab") as file:

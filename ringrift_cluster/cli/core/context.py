@@ -1,4 +1,4 @@
-"""What commands share: options, the client, exit codes."""
+"""Options, exit codes and the API client that all commands share."""
 
 from __future__ import annotations
 
@@ -29,25 +29,25 @@ from ringrift_cluster.client.session import Session
 from ringrift_cluster.protocol.elo import RankingQuery
 from ringrift_cluster.security.secret_text import UnusableSecret
 
-#: the cluster refused it
+#: The cluster rejected the request.
 EXIT_REFUSED = 1
-#: the command line, the settings or a file is wrong
+#: The command line, a setting or a file is invalid.
 EXIT_USAGE = 2
-#: no node answered, or the cluster cannot do it now
+#: No node responded, or the cluster is temporarily unable to handle the request.
 EXIT_UNAVAILABLE = 3
-#: it may or may not have taken effect
+#: The request may or may not have taken effect.
 EXIT_UNKNOWN = 4
-#: no such item, node or setting
+#: The work item, node or setting does not exist.
 EXIT_NOT_FOUND = 5
-#: Ctrl-C
+#: The user pressed Ctrl-C.
 EXIT_INTERRUPTED = 130
 
 
 def _prefer_own_cluster(context: click.Context, param: click.Parameter, value: str) -> str:
-    """Where nothing names a node, the cluster that `fleet create` made here is asked."""
+    """Default `--api` to the cluster that `fleet create` deployed from this machine, if there is one."""
     source = context.get_parameter_source("api")
-    own = own_cluster() if source is not None and source.name == "DEFAULT" else None
-    return own.addresses() if own else value
+    saved_cluster = own_cluster() if source is not None and source.name == "DEFAULT" else None
+    return saved_cluster.addresses() if saved_cluster else value
 
 
 Api = Annotated[
@@ -56,10 +56,10 @@ Api = Annotated[
         "--api",
         envvar="RINGRIFT_API",
         callback=_prefer_own_cluster,
-        help="One or more nodes: URLs or host:port, separated by commas; https where RINGRIFT_TLS_CA is set.",
+        help="Nodes to connect to, as comma-separated URLs or HOST:PORT. Uses HTTPS if RINGRIFT_TLS_CA is set.",
     ),
 ]
-Json = Annotated[bool, Option("--json", help="One JSON value on stdout, for programs.")]
+Json = Annotated[bool, Option("--json", help="Print the result to stdout as one JSON value.")]
 
 
 class OutputFormat(StrEnum):
@@ -73,10 +73,10 @@ Output = Annotated[
 
 
 def _prefer_command_line(context: click.Context, param: click.Parameter, value: Path | None) -> Path | None:
-    """Precedence: --token-file, a token in the environment, a token file in the environment."""
+    """Apply the token precedence: --token-file, then a token in the environment, then a token file named there."""
     source = context.get_parameter_source("token_file")
-    named = source is not None and source.name == "COMMANDLINE"
-    return value if named or not any(map(os.environ.get, TOKEN_VARIABLES)) else None
+    on_command_line = source is not None and source.name == "COMMANDLINE"
+    return value if on_command_line or not any(map(os.environ.get, TOKEN_VARIABLES)) else None
 
 
 TokenFile = Annotated[
@@ -85,7 +85,7 @@ TokenFile = Annotated[
         "--token-file",
         envvar=[f"{name}_FILE" for name in TOKEN_VARIABLES],
         callback=_prefer_command_line,
-        help="File with the API token. Without it RINGRIFT_AUTH_TOKEN is used.",
+        help="File that contains the API token. Default: the token in RINGRIFT_AUTH_TOKEN.",
     ),
 ]
 
@@ -94,8 +94,8 @@ def _refuse_on_command_line(context: click.Context, param: click.Parameter, valu
     source = context.get_parameter_source("token")
     if source is not None and source.name == "COMMANDLINE":
         raise click.BadParameter(
-            "everybody on this machine sees what stands on a command line; "
-            "give --token-file, or set RINGRIFT_AUTH_TOKEN"
+            "command lines are visible to all users of this machine; "
+            "use --token-file or set RINGRIFT_AUTH_TOKEN instead"
         )
     return value
 
@@ -110,27 +110,27 @@ Token = Annotated[
         callback=_refuse_on_command_line,
     ),
 ]
-Reason = Annotated[str, Option(help="The reason, for the event log.")]
+Reason = Annotated[str, Option(help="Reason to record in the event log.")]
 #: Recorded when `--reason` is omitted and the API requires a reason.
 DEFAULT_REASON = "requested by an operator"
-Limit = Annotated[int, Option(help="Rows in one answer.", min=1, max=1000)]
-OfConfig = Annotated[str, Option(help="Only this game config.", names="config")]
-Node = Annotated[str, Argument(help="The node.", names="node")]
+Limit = Annotated[int, Option(help="Maximum number of rows to show.", min=1, max=1000)]
+OfConfig = Annotated[str, Option(help="Show only this game config.", names="config")]
+Node = Annotated[str, Argument(help="The node ID.", names="node")]
 Item = Annotated[str, Argument(help="The work item ID, or a unique prefix.", names="item", ids="item")]
 Config = Annotated[str, Argument(help="The game config.", names="config")]
-Params = Annotated[list[str] | None, Option("--param", "-p", help="name=value; may be repeated.")]
+Params = Annotated[list[str] | None, Option("--param", "-p", help="A job parameter, as NAME=VALUE. Can be repeated.")]
 
 
 def name_and_value(text: str, option: str) -> tuple[str, str]:
-    """Split `name=value`. Exits with a sentence when it is something else."""
+    """Split `name=value`, or exit with a usage error if the text has another form."""
     name, equals, value = text.partition("=")
     if not equals or not name:
-        raise fail(f"{option} {text!r} is not name=value.", EXIT_USAGE)
+        raise fail(f"invalid value for {option}: {text!r}; expected NAME=VALUE.", EXIT_USAGE)
     return name, value
 
 
 def number(text: str) -> float:
-    """An argument that is a number, as people write them."""
+    """Parse a numeric argument in any common notation."""
     from executors.text import numbers
 
     try:
@@ -139,33 +139,33 @@ def number(text: str) -> float:
         raise click.BadParameter(f"{text!r} {error}.") from error
 
 
-def fail(sentence: str, code: int) -> Exit:
-    """Print one sentence on stderr and return the exit to raise."""
-    print_text(f"ringrift-node: {sentence}", err=True)
+def fail(message: str, code: int) -> Exit:
+    """Print an error message to stderr, and return the exception that exits with `code`."""
+    print_text(f"ringrift-node: {message}", err=True)
     return Exit(code)
 
 
 def file_error(error: Exception) -> str:
-    """Why a file cannot be read, without the error number."""
+    """Describe why a file cannot be read, without the error number."""
     return _trouble(Path(str(error.filename)), error) if isinstance(error, OSError) else str(error)
 
 
 def why_unusable(path: Path, error: Exception) -> str:
-    """What kept a command from the files of a node; errors of the system say only what was wrong."""
-    return f"{path} cannot be used: {_trouble(path, error)}" if isinstance(error, OSError) else str(error)
+    """Describe why a node's files cannot be used. Add the path to OS errors, which report only the cause."""
+    return f"cannot use {path}: {_trouble(path, error)}" if isinstance(error, OSError) else str(error)
 
 
 def _trouble(path: Path, error: OSError) -> str:
-    """Imports what explains errors of the system only after one, since that takes a while."""
+    """Describe an OS error. The import is deferred because it is slow."""
     from executors.storage.disk_errors import trouble_with
 
     return str(trouble_with(path, error))
 
 
 def read_text(value: str) -> str:
-    """The text itself, or the content of @FILE or - (stdin). Exits with a sentence when it cannot be read.
+    """Return inline text, the content of @FILE, or stdin for `-`. Exit with a usage error if reading fails.
 
-    Before a name that is no JSON the @ may be left out.
+    The @ is optional if the file name does not look like JSON.
     """
     from executors.text import files as text_files
 
@@ -179,30 +179,30 @@ def read_text(value: str) -> str:
             return text_files.read(Path(name).expanduser())
         return text_files.decode(os.fsencode(value))
     except (OSError, text_files.BadText) as error:
-        raise fail(f"{name} cannot be read ({file_error(error)}).", EXIT_USAGE) from error
+        raise fail(f"cannot read {name} ({file_error(error)}).", EXIT_USAGE) from error
 
 
 T = TypeVar("T")
 
-#: the commands that list nodes and items
+#: The command that lists each kind of resource.
 LISTS = {"node": "nodes", "item": "work list"}
-#: where the loop has nothing to do
+#: Shown when the training pipeline has no game configs.
 NO_CONFIGS = (
-    "no game config has settings, so nothing is played by itself; `ringrift-node settings seed fleet` makes twelve,"
-    " `seed demo` three small ones"
+    "no game configs are defined, so no self-play is scheduled; run `ringrift-node settings seed fleet` to create 12"
+    " configs, or `ringrift-node settings seed demo` for 3 small ones"
 )
 
-#: a command that waits longer says what for; how often that is checked
+#: Delay before a waiting command prints a notice, and the interval at which the delay is checked.
 QUIET_S, LOOK_S = 1.0, 0.2
-#: how long requests are repeated: after a node has answered, and before that
+#: How long failed requests are retried after a node has responded, and before any node has responded.
 RETRY_S, CONTACT_S = 15.0, 2.0
 
 
 @dataclass(frozen=True)
 class CliCall:
-    """The options of every command that talks to a node: its address, the token, and the kind of output.
+    """The options of every command that connects to a node: the address, the token and the output format.
 
-    A command has them when its function takes a `CliCall`, which is a context until that returns.
+    A command gets these options by declaring a `CliCall` parameter. The client is closed when the command returns.
     """
 
     api: Api = DEFAULT_API
@@ -226,38 +226,42 @@ class CliCall:
 
     @cached_property
     def client(self) -> Client:
-        """The client of the command, from its first use on; see `connect`."""
+        """The command's API client, created on first use. See `connect`."""
         return self._open.enter_context(self.connect())
 
     @property
     def _own(self) -> OwnCluster | None:
-        """The cluster that `fleet create` made here, if it is the one that is asked."""
-        own = own_cluster()
-        return own if own and {*secured(self.api).split(",")} <= {*own.addresses().split(",")} else None
+        """The cluster that `fleet create` deployed from this machine, if `--api` refers to it."""
+        saved_cluster = own_cluster()
+        return (
+            saved_cluster
+            if saved_cluster and {*secured(self.api).split(",")} <= {*saved_cluster.addresses().split(",")}
+            else None
+        )
 
     @property
     def ca(self) -> Path | None:
-        """The file of the cluster's authority; None where it speaks no TLS."""
-        if own := self._own:
-            return own.ca
-        given = os.environ.get("RINGRIFT_TLS_CA")
-        return Path(given).expanduser() if given else None
+        """The cluster's CA certificate file, or None if the cluster does not use TLS."""
+        if saved_cluster := self._own:
+            return saved_cluster.ca
+        ca_path = os.environ.get("RINGRIFT_TLS_CA")
+        return Path(ca_path).expanduser() if ca_path else None
 
     @property
     def secret_file(self) -> Path | None:
-        """The file with the token, unless that is given itself or there is none."""
+        """The token file, or None if the token was given directly or there is no token."""
         if self.token or self.token_file:
             return self.token_file
         return self._own.token if self._own else None
 
     def follow_voters(self, client: Client) -> None:
-        """After a change of the voters: have the next commands ask the present ones."""
-        if own := self._own:
-            own.keep_addresses(row.address for row in client.voters().voters if row.address)
+        """Save the current voter addresses after a membership change, so that later commands connect to them."""
+        if saved_cluster := self._own:
+            saved_cluster.keep_addresses(row.address for row in client.voters().voters if row.address)
 
     @contextmanager
     def connect(self, *, timeout_s: float = 10.0, retry_s: float | None = None) -> Iterator[Client]:
-        """A client; its errors end the command with a sentence and an exit code."""
+        """Yield an API client. Client errors terminate the command with an error message and an exit code."""
         api, token, file, ca = self.api, self.token, self.secret_file, self.ca
         if file is not None:
             from executors.text import files as text_files
@@ -265,69 +269,74 @@ class CliCall:
             try:
                 token = text_files.read(file.expanduser()).strip()
             except (OSError, text_files.BadText) as error:
-                raise fail(f"the token file {file} cannot be read ({file_error(error)}).", EXIT_USAGE) from error
+                raise fail(f"cannot read the token file {file} ({file_error(error)}).", EXIT_USAGE) from error
         if ca is not None:
             api = secured(api)
         try:
-            patience_s = RETRY_S if retry_s is None else retry_s
+            retry_period_s = RETRY_S if retry_s is None else retry_s
             client = Client(
-                api, token=token, ca=ca, timeout_s=timeout_s, retry_s=patience_s, contact_s=min(CONTACT_S, patience_s)
+                api,
+                token=token,
+                ca=ca,
+                timeout_s=timeout_s,
+                retry_s=retry_period_s,
+                contact_s=min(CONTACT_S, retry_period_s),
             )
         except UnusableSecret as error:
             raise fail(f"{error}.", EXIT_USAGE) from error
         except ValueError as error:
-            raise fail(f"--api: {error}.", EXIT_USAGE) from error
+            raise fail(f"invalid --api: {error}.", EXIT_USAGE) from error
         except _tls_error() as error:
-            raise fail(f"the cluster's authority (RINGRIFT_TLS_CA): {error}.", EXIT_USAGE) from error
+            raise fail(f"cannot use the cluster's CA certificate (RINGRIFT_TLS_CA): {error}.", EXIT_USAGE) from error
         with client, _report_waiting(client.session):
             try:
                 yield client
             except UnicodeEncodeError as error:
-                raise fail(f"{error.object!r} is no text in UTF-8.", EXIT_USAGE) from error
+                raise fail(f"{error.object!r} is not valid UTF-8.", EXIT_USAGE) from error
             except ClientError as error:
-                near = _nearest_to(client, error) if isinstance(error, NotFound) else ""
-                raise fail(f"{error}{near}{advice(error, api, ca)}", exit_code(error)) from error
+                suggestions = _nearest_to(client, error) if isinstance(error, NotFound) else ""
+                raise fail(f"{error}{suggestions}{advice(error, api, ca)}", exit_code(error)) from error
             except KeyboardInterrupt:
                 raise Exit(EXIT_INTERRUPTED) from None
 
     def emit(self, value: T, render: Callable[[T], Iterable[Printable]]) -> None:
-        """Print a value as JSON, or as what `render` makes of it."""
+        """Print a value as JSON if `--json` is set, otherwise as the text that `render` returns."""
         emit(value, self.as_json, render)
 
     def emit_list(
         self, value: Struct, columns: str, cells: Cells | None = None, note: str = "", config: str = ""
     ) -> None:
-        """Print a list, whose first field has the rows, as a table (see `Table.of`) with a note below it.
+        """Print a list response as a table (see `Table.of`), followed by a note. The first field contains the rows.
 
-        Where it is empty for want of such a config, stderr says so.
+        If the list is empty because `config` does not exist, print a warning to stderr.
         """
         rows = getattr(value, value.__struct_fields__[0])
         now_ms = self.client.raft_state().clock_ms if ":ago" in columns and not self.as_json else 0
         if getattr(value, "next", "") and "--after" not in note:
-            note = f"{note}; there is more: raise --limit".lstrip("; ")
+            note = f"{note}; more results: increase --limit".lstrip("; ")
         self.emit(value, lambda _: [Table.of(rows, columns, cells, now_ms), *filter(None, [note])])
         if not rows:
             note_unknown(self.client, config)
 
 
 def nearest_names(client: Client, name: str, *kinds: str) -> str:
-    """The end of a sentence about an unknown node or item: those with similar names, or the commands that list them."""
+    """Return a suffix for a "not found" error that suggests similar names, or the commands that list all names."""
     from ringrift_cluster.cli.core import resource_names
 
     try:
-        known = [str(one) for kind in kinds for one in resource_names.KINDS[kind](client, "")]
+        existing_names = [str(entry) for kind in kinds for entry in resource_names.KINDS[kind](client, "")]
     except ClientError:
-        known = []
-    return nearest(name, known) or f"; see {' and '.join(f'`ringrift-node {LISTS[kind]}`' for kind in kinds)}"
+        existing_names = []
+    return nearest(name, existing_names) or f"; see {' and '.join(f'`ringrift-node {LISTS[kind]}`' for kind in kinds)}"
 
 
 def _nearest_to(client: Client, error: NotFound) -> str:
-    found = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
-    return nearest_names(client, found[2], "node" if found[1] in ("peer", "node") else "item") if found else ""
+    match = re.match("no (peer|node|work item|job) '(.+?)' is known", str(error))
+    return nearest_names(client, match[2], "node" if match[1] in ("peer", "node") else "item") if match else ""
 
 
 def note_unknown(client: Client, config: str) -> None:
-    """Say on stderr if a list is asked for a game config that does not exist, and which do."""
+    """Print a warning with the existing game configs to stderr if `config` does not exist."""
     if config:
         try:
             client.elo(RankingQuery(config=config))
@@ -335,15 +344,17 @@ def note_unknown(client: Client, config: str) -> None:
             print_text(f"ringrift-node: {error}", err=True)
 
 
-def note_others(what: str, given: str, names: Iterable[str]) -> None:
-    """Say on stderr, after an empty list, which words would have found something."""
-    known = dict.fromkeys(names)
-    if given not in known:
-        print_text(f"ringrift-node: nothing has the {what} {given!r}{known_names(given, known)}", err=True)
+def note_others(field_name: str, value: str, names: Iterable[str]) -> None:
+    """Print a warning with the existing values to stderr if the filter value `given` is not among `names`."""
+    existing_values = dict.fromkeys(names)
+    if value not in existing_values:
+        print_text(
+            f"ringrift-node: no results for the {field_name} {value!r}{known_names(value, existing_values)}", err=True
+        )
 
 
 def _tls_error() -> type[Exception]:
-    """The error for bad certificate files, imported only after some error, since that takes a while."""
+    """Return the exception class for invalid certificate files. The import is deferred because it is slow."""
     from ringrift_cluster.security.tls import TlsError
 
     return TlsError
@@ -351,40 +362,40 @@ def _tls_error() -> type[Exception]:
 
 @contextmanager
 def _report_waiting(session: Session) -> Iterator[None]:
-    """Print on stderr what the command waits for, if that takes longer than a second, and why once that is known."""
-    over = Event()
+    """Print a notice to stderr if a request takes longer than a second, and print the cause once it is known."""
+    finished = Event()
 
-    def look() -> None:
-        silent = True
-        while not over.wait(LOOK_S):
+    def poll() -> None:
+        notice_pending = True
+        while not finished.wait(LOOK_S):
             since_s = session.waits_since
             if since_s is None or time.monotonic() - since_s < QUIET_S:
                 continue
             if session.trouble:
                 print_text(f"ringrift-node: {session.trouble}; still trying", err=True)
                 return
-            if silent:
-                click.echo("ringrift-node: waiting for the answer", err=True)
-                silent = False
+            if notice_pending:
+                click.echo("ringrift-node: waiting for a response", err=True)
+                notice_pending = False
 
-    Thread(target=look, name="patience", daemon=True).start()
+    Thread(target=poll, name="patience", daemon=True).start()
     try:
         yield
     finally:
-        over.set()
+        finished.set()
 
 
 def advice(error: ClientError, api: str, ca: Path | None) -> str:
-    """What to check in the options or the environment, in brackets after the error; empty if nothing is known."""
+    """Return a parenthesized hint on which option or variable to check after an error, or an empty string."""
     if error.code == "unauthorized":
-        return " (--token-file names a file with a token, RINGRIFT_AUTH_TOKEN holds one)"
+        return " (pass a token with --token-file or RINGRIFT_AUTH_TOKEN)"
     if not isinstance(error, Unreachable):
         return ""
     if "CERTIFICATE_VERIFY_FAILED" in str(error):
-        return f" (is {ca} this cluster's authority?)" if ca else " (RINGRIFT_TLS_CA names the cluster's ca.crt)"
+        return f" (is {ca} this cluster's CA certificate?)" if ca else " (set RINGRIFT_TLS_CA to the cluster's ca.crt)"
     # A TLS server closes a connection that sends plain text.
-    perhaps = "" if ca or "cannot be reached" in str(error) else "; if it speaks TLS, RINGRIFT_TLS_CA names its ca.crt"
-    return f" (is a node running? --api {api}{perhaps})"
+    tls_hint = "" if ca or "cannot be reached" in str(error) else "; if it uses TLS, set RINGRIFT_TLS_CA to its ca.crt"
+    return f" (is a node running? --api {api}{tls_hint})"
 
 
 def exit_code(error: ClientError) -> int:
@@ -399,7 +410,9 @@ def exit_code(error: ClientError) -> int:
 
 
 def secured(api: str) -> str:
-    """Addresses without a scheme, and the default one, under https."""
+    """Return the addresses with https applied to the default address and to any address without a scheme."""
     if api == DEFAULT_API:
         return api.replace("http:", "https:")
-    return ",".join(one if "://" in one else f"https://{one.strip()}" for one in api.split(",") if one.strip())
+    return ",".join(
+        address if "://" in address else f"https://{address.strip()}" for address in api.split(",") if address.strip()
+    )

@@ -25,7 +25,7 @@ def all_pages(read_page: Callable[[Any], Any], query_type: Callable[..., Any]) -
 
 
 def _all_ids(client: Client, kind: str) -> Iterator[str]:
-    # Imported here because a command with an exact ID needs none of them.
+    # Imported here because a command with an exact ID does not need these modules.
     from ringrift_cluster.protocol import gauntlets, jobs, match_plans, searches, ssh_tournaments, work
 
     endpoints: dict[str, tuple[Callable[[Any], Any], Callable[..., Any], str, str]] = {

@@ -1,4 +1,4 @@
-"""Signals to commands that run a program: it is stopped as the cluster would, and the command ends with its report."""
+"""Defers termination signals, so that a command can stop its program gracefully and still print its report."""
 
 from __future__ import annotations
 
@@ -10,15 +10,17 @@ from types import FrameType
 
 @contextmanager
 def interrupts() -> Iterator[Callable[[], bool]]:
-    """Gives a function that says whether the command was told to end, which does not end the process meanwhile."""
-    told: list[int] = []
+    """Catch SIGINT, SIGTERM and SIGHUP, and yield a function that returns whether any of them was received."""
+    received: list[int] = []
 
-    def tell(number: int, frame: FrameType | None) -> None:
-        told.append(number)
+    def record_signal(number: int, frame: FrameType | None) -> None:
+        received.append(number)
 
-    before = {number: signal.signal(number, tell) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
+    previous_handlers = {
+        number: signal.signal(number, record_signal) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+    }
     try:
-        yield lambda: bool(told)
+        yield lambda: bool(received)
     finally:
-        for number, handler in before.items():
+        for number, handler in previous_handlers.items():
             signal.signal(number, handler)

@@ -14,17 +14,17 @@ from ringrift_cluster.protocol.branches import BranchFilter
 from ringrift_cluster.protocol.models import ModelFilter
 from ringrift_cluster.protocol.work import WorkFilter
 
-#: only the newest work items and models are listed
+#: Maximum number of work items and models to list, newest first.
 MAX_NAMES = 200
 
 
 def _models(client: Client, config: str) -> Iterable[CompletionItem[str]]:
-    """The generations of a config, or the first digits of all models."""
+    """Yield the generation names of a config's models, or digest prefixes of all models if `config` is empty."""
     for row in client.models(ModelFilter(config=config, limit=MAX_NAMES)).models:
         yield CompletionItem(f"g{row.generation}" if config else row.digest[:12], help=row.status)
 
 
-#: what there is of each kind
+#: For each resource kind, a function that lists the existing names.
 KINDS: dict[str, Callable[[Client, str], Iterable[str | CompletionItem[str]]]] = {
     "node": lambda client, _: (row.peer for row in client.peers().peers),
     "item": lambda client, _: (row.spec.work for row in client.work_list(WorkFilter(limit=MAX_NAMES)).items),

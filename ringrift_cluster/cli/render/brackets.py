@@ -1,4 +1,4 @@
-"""Draws the bracket of a tournament with the characters of a terminal."""
+"""Draws a tournament bracket with box-drawing characters."""
 
 from __future__ import annotations
 
@@ -6,50 +6,52 @@ from collections.abc import Callable, Mapping, Sequence
 
 from ringrift_cluster.protocol.tournaments import MatchView
 
-#: lines, and the one from which the winner goes on
+#: The lines of a subtree, and the index of the line that shows its winner.
 Block = tuple[list[str], int]
-#: the part of a bracket, its round and its table
+#: The position of a match: bracket part, round, and match number within the round.
 Key = tuple[str, int, int]
 
 FINAL = "final"
 
 
 def key_of(match: str) -> Key:
-    """`upper-2.1` is ("upper", 2, 1); a round with one match has no table in its name."""
+    """Parse a match name, such as `upper-2.1` into ("upper", 2, 1). A missing match number defaults to 1."""
     part, _, rest = match.rpartition("-")
     number, _, table = rest.partition(".")
     return part, int(number), int(table or 1)
 
 
 def draw(matches: Sequence[MatchView], part: str, name: Callable[[str], str]) -> list[str]:
-    """The tree of one part of a bracket, `name` giving the players short names; each winner stands behind its match."""
-    found = {key: one for one in matches if (key := key_of(one.match))[0] == part}
-    last = max((number for _, number, _ in found), default=0)
-    # A second final has the players of the first one.
-    roots = range(1, last + 1) if part == FINAL else range(last, last + 1) if last else ()
-    return [line for number in roots for line in _match(found, (part, number, 1), name)[0]]
+    """Draw one part of a bracket as a tree, with each winner to the right of its match. `name` formats a player."""
+    matches_by_key = {key: match_view for match_view in matches if (key := key_of(match_view.match))[0] == part}
+    last_round = max((number for _, number, _ in matches_by_key), default=0)
+    # A second final has the same players as the first, so each final is a separate tree.
+    roots = range(1, last_round + 1) if part == FINAL else range(last_round, last_round + 1) if last_round else ()
+    return [line for number in roots for line in _match(matches_by_key, (part, number, 1), name)[0]]
 
 
-def _match(found: Mapping[Key, MatchView], key: Key, name: Callable[[str], str]) -> Block:
-    one = found[key]
+def _match(matches_by_key: Mapping[Key, MatchView], key: Key, name: Callable[[str], str]) -> Block:
+    match_view = matches_by_key[key]
     sides = [
-        _match(found, before, name) if before is not None and before in found else ([_called(side, name)], 0)
-        for side, before in zip((one.a, one.b), _before(key), strict=True)
+        _match(matches_by_key, feeder_key, name)
+        if feeder_key is not None and feeder_key in matches_by_key
+        else ([_called(side, name)], 0)
+        for side, feeder_key in zip((match_view.a, match_view.b), _before(key), strict=True)
         if side != ""
     ]
     if len(sides) == 1:
         return sides[0]
     upper, lower = sides
-    return _joined(upper, lower, _result(one, name))
+    return _joined(upper, lower, _result(match_view, name))
 
 
 def _before(key: Key) -> tuple[Key | None, Key | None]:
-    """The matches of the same part whose winners meet in a match."""
+    """Return the keys of the matches in the same bracket part whose winners play in this match."""
     part, number, table = key
     if part == FINAL:
         return None, None
     if part == "lower" and number % 2 == 0:
-        # Those who are left meet those who fall from the upper bracket.
+        # In even rounds, the winners of the lower bracket play the losers from the upper bracket.
         return (part, number - 1, table), None
     return (part, number - 1, 2 * table - 1), (part, number - 1, 2 * table)
 
@@ -58,28 +60,32 @@ def _called(side: str | None, name: Callable[[str], str]) -> str:
     return "?" if side is None else name(side)
 
 
-def _result(one: MatchView, name: Callable[[str], str]) -> str:
-    if one.status == "waiting":
+def _result(match_view: MatchView, name: Callable[[str], str]) -> str:
+    if match_view.status == "waiting":
         return "?"
-    if one.status == "open":
-        return f"open {one.points_a:g}-{one.points_b:g}"
-    points = sorted((one.points_a, one.points_b), reverse=True)
-    return f"{name(one.winner)} {points[0]:g}-{points[1]:g}" if one.games else f"{name(one.winner)} by forfeit"
+    if match_view.status == "open":
+        return f"open {match_view.points_a:g}-{match_view.points_b:g}"
+    points = sorted((match_view.points_a, match_view.points_b), reverse=True)
+    return (
+        f"{name(match_view.winner)} {points[0]:g}-{points[1]:g}"
+        if match_view.games
+        else f"{name(match_view.winner)} by forfeit"
+    )
 
 
 def _joined(upper: Block, lower: Block, text: str) -> Block:
-    """Two blocks one above the other, with lines that lead to the text between them."""
+    """Stack two blocks and connect their winners with lines that lead to `text`."""
     lines = [*upper[0], "", *lower[0]]
     first, last = upper[1], len(upper[0]) + 1 + lower[1]
     middle = len(upper[0])
     width = max(map(len, lines)) + 1
     joined = []
-    for place, line in enumerate(lines):
-        if place in (first, last):
-            corner = "┐" if place == first else "┘"
+    for index, line in enumerate(lines):
+        if index in (first, last):
+            corner = "┐" if index == first else "┘"
             joined.append(f"{line} ".ljust(width, "─") + "─" + corner)
-        elif first < place < last:
-            joined.append(line.ljust(width) + (" ├ " + text if place == middle else " │"))
+        elif first < index < last:
+            joined.append(line.ljust(width) + (" ├ " + text if index == middle else " │"))
         else:
             joined.append(line)
     return joined, middle

@@ -1,4 +1,4 @@
-"""Branches in tables of configs: each stands below the config that it learns beside, and is called a branch."""
+"""Labels experiment branches in tables of game configs, and sorts each branch below its parent config."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ Branches = Mapping[str, BranchOf]
 
 
 def called(config: str, branches: Branches) -> str:
-    """A config as tables name it. Its id stays whole, since commands take it."""
+    """Return the table label of a game config. The ID is not shortened, because commands need the complete ID."""
     return f"{config} (branch)" if config in branches else config
 
 
 def beside_parents(rows: Iterable[R], config_of: Callable[[R], str], branches: Branches) -> list[R]:
-    """The rows in their order, but with those of branches below the last one of their parents."""
-    found = list(enumerate(rows))
-    last = {config_of(row): place for place, row in found}
+    """Return the rows in their original order, with each branch's rows moved below the last row of its parent."""
+    indexed_rows = list(enumerate(rows))
+    last_index = {config_of(row): index for index, row in indexed_rows}
 
-    def place_of(one: tuple[int, R]) -> tuple[int, int]:
-        place, row = one
+    def sort_key(indexed_row: tuple[int, R]) -> tuple[int, int]:
+        index, row = indexed_row
         branch = branches.get(config_of(row))
-        return (last[branch.parent], place + 1) if branch is not None and branch.parent in last else (place, 0)
+        if branch is not None and branch.parent in last_index:
+            return last_index[branch.parent], index + 1
+        return index, 0
 
-    return [row for _, row in sorted(found, key=place_of)]
+    return [row for _, row in sorted(indexed_rows, key=sort_key)]

@@ -9,27 +9,28 @@ from statemachine.types import HEX
 
 
 class Quantity(str):
-    """A number with its unit, as people write it."""
+    """A formatted number with its unit. Tables right-align these values."""
 
     __slots__ = ()
 
 
 def one_line(text: str) -> str:
-    """Text on one line, with line breaks written as `\\n`, so that grep and tail find all of it."""
+    """Escape line breaks and other control characters, so that grep and tail see the text as one line."""
     return printable(text, "")
 
 
-def printable(text: str, kept: str) -> str:
-    """Text whose control characters are escaped, except those in `kept`."""
+def printable(text: str, allowed: str) -> str:
+    """Escape all control characters in the text except those in `kept`."""
     if text.isprintable():
         return text
     return "".join(
-        sign if sign in kept or not category(sign).startswith(("C", "Zl", "Zp")) else ascii(sign)[1:-1] for sign in text
+        char if char in allowed or not category(char).startswith(("C", "Zl", "Zp")) else ascii(char)[1:-1]
+        for char in text
     )
 
 
 def span(ms: float) -> Quantity:
-    """A duration with a fitting unit: 45 s, 12 min, 3.5 h, 2.1 d."""
+    """Format a duration with a suitable unit: 45 s, 12 min, 3.5 h or 2.1 d."""
     seconds = ms / 1000
     if seconds < 0:
         return Quantity("-")
@@ -43,19 +44,19 @@ def span(ms: float) -> Quantity:
 
 
 def ago(at_ms: int, now_ms: int) -> Quantity:
-    """How long ago a moment of the cluster clock was; empty for one that has not come, which is written as 0."""
+    """Format the time elapsed since a cluster clock timestamp. Return an empty string for 0, which means unset."""
     if not at_ms:
         return Quantity("")
     return Quantity(f"{span(now_ms - at_ms)} ago" if at_ms < now_ms else "now")
 
 
-def many(count: int, one: str, more: str = "") -> str:
-    """1 job, 2 jobs; `more` is a plural without s."""
-    return f"{count} {one if count == 1 else more or f'{one}s'}"
+def many(count: int, singular: str, plural: str = "") -> str:
+    """Format a count with its noun, such as "1 job" or "2 jobs". `more` overrides the default plural."""
+    return f"{count} {singular if count == 1 else plural or f'{singular}s'}"
 
 
 def size(count: float) -> Quantity:
-    """Bytes with a binary prefix."""
+    """Format a number of bytes with a binary unit, such as MiB."""
     for unit in ("B", "KiB", "MiB", "GiB"):
         if count < 1024:
             return Quantity(f"{count:.0f} {unit}" if unit == "B" else f"{count:.1f} {unit}")
@@ -64,11 +65,11 @@ def size(count: float) -> Quantity:
 
 
 def short(name: str) -> str:
-    """A model or a player by the first twelve digits of the sha256, with the part after an @."""
+    """Shorten the digest in a model or player name to 12 digits, and keep any @ suffix."""
     head, at, rest = name.partition("@")
     return (head[:12] if re.fullmatch(HEX, head) else head) + at + rest
 
 
 def pairs(values: dict[str, int] | dict[str, str]) -> str:
-    """Names with their values, on one line."""
+    """Format a mapping as `name=value` pairs on one line."""
     return one_line(" ".join(f"{name}={value}" for name, value in values.items()))

@@ -1,4 +1,4 @@
-"""How commands tell where a model or the files of an item come from."""
+"""Formats the provenance of a model or of a work item's outputs."""
 
 from __future__ import annotations
 
@@ -13,46 +13,49 @@ HOUR_MS = 3_600_000
 
 
 def lines_about(value: Derivation, names: Mapping[str, str], made_ms: int) -> Iterator[tuple[str, str]]:
-    """A name and a text for each thing that is known. `names` are those of models; `made_ms` is the end of the job."""
+    """Yield a label and a text for each known part of a derivation.
+
+    `names` maps model digests to display names. `made_ms` is the time at which the job finished.
+    """
     versions = value.window.versions if value.window is not None else ()
-    labels = version_labels({**{one.name: one.commit for one in versions}, value.version: value.commit})
+    labels = version_labels({**{version.name: version.commit for version in versions}, value.version: value.commit})
     if value.version:
         yield "code", labels[value.version]
     if value.window is not None:
         yield "games", games_text(value.window, made_ms)
         yield "played by", _sources(value.window.models, {**names, "": "no model"})
-        if {one.name for one in versions} - {"", value.version}:
-            yield "versions", versions_text(len(versions)) + _sources(versions, {**labels, "": "an unknown one"})
+        if {version.name for version in versions} - {"", value.version}:
+            yield "versions", versions_text(len(versions)) + _sources(versions, {**labels, "": "unknown version"})
     yield "machine", f"{value.node} ({value.device}): {cost_text(value.cost)}"
 
 
 def versions_text(count: int) -> str:
-    return f"games of {count} versions: " if count > 1 else ""
+    return f"games from {count} versions: " if count > 1 else ""
 
 
 def games_text(window: Window, made_ms: int) -> str:
-    """How many games, and how old they were."""
+    """Describe the number of games in a training window and their age at `made_ms`."""
     newest, oldest = (span(made_ms - at_ms) for at_ms in (window.newest_ms, window.oldest_ms))
     age = f"{newest} old" if newest == oldest else f"{newest} to {oldest} old"
     return f"{window.games:,} in {many(window.files, 'file')}, {age}"
 
 
 def version_labels(commits: Mapping[str, str]) -> dict[str, str]:
-    """What people call versions, given with their commits: with the digest where two would be called alike."""
+    """Return a label for each code version, given its commit. The digest is appended where labels would collide."""
     texts = {name: version_text(name, commit) for name, commit in commits.items()}
-    often = Counter(texts.values())
-    return {name: f"{text} ({short(name)})" if often[text] > 1 else text for name, text in texts.items()}
+    label_counts = Counter(texts.values())
+    return {name: f"{text} ({short(name)})" if label_counts[text] > 1 else text for name, text in texts.items()}
 
 
 def version_text(version: str, commit: str) -> str:
-    """What git calls a version, else the first digits of its packed file."""
+    """Return the Git name of a code version, or the digest prefix of its archive if it has no commit."""
     changed = " + changes" if commit.endswith(DIRTY) else ""
     name = commit or version
     return f"{name if ' ' in name else name[:12]}{changed}"
 
 
 def cost_text(cost: Cost) -> str:
-    """Machine time, and what it cost as far as prices are known."""
+    """Describe the machine time used, and its cost where prices are known."""
     text = f"{span(cost.machine_ms)} of machine time"
     if not (cents := cents_text(cost)):
         return text
@@ -60,7 +63,7 @@ def cost_text(cost: Cost) -> str:
 
 
 def cents_text(cost: Cost) -> str:
-    """Empty where no price is known."""
+    """Format a cost in cents, or return an empty string if no price is known."""
     if cost.unpriced_ms >= cost.machine_ms:
         return ""
     cents = cost.cent_ms / HOUR_MS
@@ -68,5 +71,7 @@ def cents_text(cost: Cost) -> str:
 
 
 def _sources(sources: tuple[Source, ...], names: Mapping[str, str]) -> str:
-    named = [(names.get(one.name) or short(one.name), one.games) for one in sources]
-    return ", ".join(f"{name} ({games:,})" for name, games in named) if len(named) > 1 else named[0][0]
+    game_counts = [(names.get(source.name) or short(source.name), source.games) for source in sources]
+    return (
+        ", ".join(f"{name} ({games:,})" for name, games in game_counts) if len(game_counts) > 1 else game_counts[0][0]
+    )

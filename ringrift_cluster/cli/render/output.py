@@ -1,4 +1,4 @@
-"""Output of the commands: JSON for programs, lines for people."""
+"""Prints command output as JSON or as human-readable text."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: tables are not made narrower; the terminal folds their lines then
+#: Minimum output width. A narrower terminal wraps the lines itself.
 MIN_WIDTH = 40
 
 
 def start_lines(name: str, status: str, details: str, show: str) -> Iterable[str]:
-    """What people are told after `start`, whose repetition starts nothing; `show` is the command that shows more."""
+    """Yield the output of a `start` command, which is idempotent. `show` is the command that displays the details."""
     yield f"{name} is {status}{details}"
     if status != "running":
-        yield "it was started before, and nothing new was; another --id starts it again"
+        yield "this ID was used before, so nothing new was started; pass a different --id to run it again"
     yield f"ringrift-node {show}"
 
 
-def outcome_line(sentence: str) -> Callable[[Outcome], Iterable[Printable]]:
-    """Render an outcome as this sentence and its log entry."""
-    return lambda outcome: [f"{sentence} (entry {outcome.index})"]
+def outcome_line(message: str) -> Callable[[Outcome], Iterable[Printable]]:
+    """Return a renderer that prints a message followed by the Raft log index of the outcome."""
+    return lambda outcome: [f"{message} (entry {outcome.index})"]
 
 
 def emit(value: T, as_json: bool, render: Callable[[T], Iterable[Printable]]) -> None:
-    """Print a value as JSON, or as what `render` makes of it."""
+    """Print a value as JSON if `as_json` is set, otherwise as the text that `render` returns."""
     if as_json:
         emit_json(value)
         return
@@ -55,9 +55,9 @@ def _width_of(stream: TextIO) -> int:
 
 
 def print_text(text: str, *, err: bool = False) -> None:
-    """Print without control characters, and flush.
+    """Print text with control characters escaped, and flush the stream.
 
-    A first line that is longer than the terminal is folded; below it stand tables, JSON and errors of programs.
+    Only the first line is wrapped to the terminal width, because later lines contain tables, JSON or program errors.
     """
     text, width = printable(text, "\n"), _width_of(sys.stderr if err else sys.stdout)
     first, *more = text.split("\n", 1)
@@ -65,17 +65,17 @@ def print_text(text: str, *, err: bool = False) -> None:
 
 
 def _folded(text: str, width: int) -> str:
-    """Text on lines that end between words, but not within a command, which is in backquotes, so that it is copied."""
+    """Wrap text at word boundaries. Commands in backquotes are not split, so that they can be copied."""
     from textwrap import fill
 
-    whole = re.sub("`[^`]+`", lambda command: command[0].replace(" ", "\u00a0"), text)
+    protected_text = re.sub("`[^`]+`", lambda command: command[0].replace(" ", "\u00a0"), text)
     indent = " " * (len(text) - len(text.lstrip()) + 2)
-    lines = fill(whole, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    lines = fill(protected_text, width, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
     return lines.replace("\u00a0", " ")
 
 
 def print_log(chunks: Iterable[bytes], *, err: bool = False) -> None:
-    """Print what a program wrote: its bytes in a pipe, and on a terminal text that cannot steer it."""
+    """Print a program's output: unchanged in a pipe, and with control characters escaped on a terminal."""
     if not err and not sys.stdout.isatty():
         for chunk in chunks:
             emit_bytes(chunk)
@@ -85,13 +85,13 @@ def print_log(chunks: Iterable[bytes], *, err: bool = False) -> None:
 
 
 def emit_json(value: object, indent: int = 0) -> None:
-    """One JSON value and a newline."""
+    """Print one JSON value followed by a newline."""
     data = msgspec.json.encode(value)
     emit_bytes((msgspec.json.format(data, indent=indent) if indent else data) + b"\n")
 
 
 def emit_bytes(data: bytes) -> None:
-    """Write bytes unchanged, whatever encoding the terminal has."""
+    """Write bytes to stdout unchanged, regardless of the terminal's encoding."""
     sys.stdout.flush()
     sys.stdout.buffer.write(data)
     sys.stdout.buffer.flush()

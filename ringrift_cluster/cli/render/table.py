@@ -1,4 +1,4 @@
-"""Tables for people: whole in a pipe, and fitted to the width of a terminal."""
+"""Text tables, which are fitted to the width of a terminal and printed at full width in a pipe."""
 
 from __future__ import annotations
 
@@ -12,46 +12,48 @@ from typing import Any
 from ringrift_cluster.cli.render.format import Quantity, ago, one_line, pairs, short, size
 from statemachine.types import is_name
 
-#: functions of a row by the name of the column that shows what they make of it
+#: Maps a column name to a function that computes the cell value from a row.
 Cells = Mapping[str, Callable[[Any], object]]
-#: `games`, `node=peer.name` or `score=wins:.1%`
+#: A column specification, such as `games`, `node=peer.name` or `score=wins:.1%`.
 COLUMN = re.compile("([^=:]+)=?([^:]*):?(.*)")
-#: columns of models and of players, of which commands take the first digits of the sha256
+#: Columns that contain models or players. Their digests can be shortened, because commands accept a prefix.
 MODELS = frozenset({"model", "parent", "champion", "candidate", "opponent", "player", "winner", "a", "b"})
-#: between columns, and before what stands below a row
+#: The separator between columns, and the indentation of cells that are moved below their row.
 GAP, INDENT = "  ", "    "
-#: the last column needs no more room than this; longer texts in it stand below their rows
+#: Width that is sufficient for the last column. Text that does not fit is printed below its row.
 ROOM = 16
 
 
 @dataclass(frozen=True)
 class Table:
-    """Rows of values under the names of their columns. Numbers stand on the right.
+    """Rows of values with column headings. Numbers are right-aligned.
 
-    Where it is wider than the terminal, models are cut to the first digits of their sha256, and the widest columns
-    stand below their rows. All other ids stay whole and on one line, because commands take them whole.
+    If the table is wider than the terminal, model digests are shortened and the widest columns are printed below their
+    rows. Other IDs are never shortened or wrapped, so that they can be copied into commands.
     """
 
     names: Sequence[str]
     rows: Iterable[Sequence[object]]
-    #: what is said in place of a table without rows
+    #: Text to print instead of a table that has no rows.
     empty: str = "none"
 
     @classmethod
     def of(cls, rows: Iterable[Any], columns: str, cells: Cells | None = None, now_ms: int = 0) -> Table:
-        """A table of objects. The columns `games node=peer.name score=wins:.1%` show three fields of each.
+        """Build a table from objects and a column specification such as `games node=peer.name score=wins:.1%`.
 
-        A column has a name, with `_` for a blank. The field follows where it has another name, and then a format, which
-        may be `bytes`, or `ago` for a moment of the cluster clock, which shows `now_ms`. What is no field has a
-        function of the row in `cells`.
+        Each column has the form `NAME[=FIELD][:FORMAT]`. An underscore in NAME is printed as a space, and FIELD
+        defaults to NAME. FORMAT is a Python format specification, `bytes`, or `ago` for a cluster clock timestamp
+        relative to `now_ms`. `cells` provides the functions for computed columns.
         """
-        found = [match.groups() for match in map(COLUMN.fullmatch, columns.split()) if match]
-        shown = [((cells or {}).get(name) or attrgetter(field or name), form) for name, field, form in found]
-        names = [name.replace("_", " ").strip() for name, _, _ in found]
-        return cls(names, ([_text(value(row), form, now_ms) for value, form in shown] for row in rows))
+        specs = [match.groups() for match in map(COLUMN.fullmatch, columns.split()) if match]
+        getters = [
+            ((cells or {}).get(name) or attrgetter(field or name), format_spec) for name, field, format_spec in specs
+        ]
+        names = [name.replace("_", " ").strip() for name, _, _ in specs]
+        return cls(names, ([_text(value(row), format_spec, now_ms) for value, format_spec in getters] for row in rows))
 
     def lines(self, width: int = sys.maxsize) -> Iterator[str]:
-        """The names, then the rows, if there are any. Only a single id may be longer than the width."""
+        """Yield the heading and the rows. A line exceeds `width` only if it contains a single ID that is longer."""
         names, *rows = ([_text(cell) for cell in row] for row in (self.names, *self.rows))
         if not rows:
             yield self.empty
@@ -60,26 +62,26 @@ class Table:
             models = [name in MODELS for name in names]
             rows = [[short(text) if model else text for text, model in zip(row, models, strict=True)] for row in rows]
         widths = _widths([names, *rows])
-        empty = [not any(row[place] for row in rows) for place in range(len(names))]
-        numbers = {place for row in rows for place, text in enumerate(row) if isinstance(text, Quantity)}
-        beside, room, gap = _beside(widths, empty, width)
+        empty = [not any(row[column] for row in rows) for column in range(len(names))]
+        numeric_columns = {column for row in rows for column, text in enumerate(row) if isinstance(text, Quantity)}
+        inline_columns, last_width, gap = _beside(widths, empty, width)
         for row in [names, *rows]:
-            too_long = row is not names and _width(row[beside[-1]]) > room and len(beside) > 1
-            kept = beside[:-1] if too_long else beside
-            blanks = [" " * (most - _width(text)) for most, text in zip(widths, row, strict=True)]
-            cells = (blanks[n] + row[n] if n in numbers else row[n] + blanks[n] for n in kept)
+            too_long = row is not names and _width(row[inline_columns[-1]]) > last_width and len(inline_columns) > 1
+            row_columns = inline_columns[:-1] if too_long else inline_columns
+            padding = [" " * (column_width - _width(text)) for column_width, text in zip(widths, row, strict=True)]
+            cells = (padding[n] + row[n] if n in numeric_columns else row[n] + padding[n] for n in row_columns)
             yield from _folded([gap.join(cells).rstrip()], width) or [""]
-            below = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in kept]
-            for line in _folded(below, width - len(INDENT)) if row is not names else ():
+            moved_cells = [f"{names[n]}: {text}" for n, text in enumerate(row) if text and n not in row_columns]
+            for line in _folded(moved_cells, width - len(INDENT)) if row is not names else ():
                 yield INDENT[: width - _width(line)] + line
 
 
-#: what people are shown of an answer
+#: One element of a command's human-readable output.
 Printable = str | Table
 
 
-def _text(value: Any, form: str = "", now_ms: int = 0) -> str:
-    """A value on one line, as people write it."""
+def _text(value: Any, format_spec: str = "", now_ms: int = 0) -> str:
+    """Format a cell value as human-readable text on one line."""
     match value:
         case None:
             return ""
@@ -89,28 +91,34 @@ def _text(value: Any, form: str = "", now_ms: int = 0) -> str:
             return pairs(value)
         case list() | tuple():
             return one_line(", ".join(value))
-    if form == "ago":
+    if format_spec == "ago":
         return ago(value, now_ms)
-    return size(value) if form == "bytes" else Quantity(format(value, form or "g" * isinstance(value, float)))
+    return (
+        size(value)
+        if format_spec == "bytes"
+        else Quantity(format(value, format_spec or "g" * isinstance(value, float)))
+    )
 
 
 def _beside(widths: Sequence[int], empty: Sequence[bool], width: int) -> tuple[list[int], int, str]:
-    """The columns that stand beside each other, the room of the last one, and what is between them."""
-    places = list(range(len(widths)))
+    """Return the columns that fit on one line, the width available to the last of them, and the separator."""
+    columns = list(range(len(widths)))
     while True:
         for gap in (GAP, " "):
-            room = width - sum(widths[place] + len(gap) for place in places[:-1])
-            if room >= min(widths[places[-1]], ROOM) or len(places) == 1:
-                return places, room, gap
-        # An empty column leaves first, then the widest.
-        places.remove(max(places[:0:-1], key=lambda place: (empty[place], widths[place])))
+            remaining_width = width - sum(widths[column] + len(gap) for column in columns[:-1])
+            if remaining_width >= min(widths[columns[-1]], ROOM) or len(columns) == 1:
+                return columns, remaining_width, gap
+        # Remove empty columns first, then the widest column.
+        columns.remove(max(columns[:0:-1], key=lambda column: (empty[column], widths[column])))
 
 
-def _folded(parts: Iterable[str], width: int, between: str = GAP) -> list[str]:
-    """The parts on lines of this width. Longer ones are folded between words, and only a word that is no id is cut."""
+def _folded(parts: Iterable[str], width: int, separator: str = GAP) -> list[str]:
+    """Join the parts into lines of at most `width`. Long parts wrap at spaces, and long words are split unless they are
+    IDs.
+    """
     lines = [""]
     for part in parts:
-        joined = lines[-1] + between + part if lines[-1] else part
+        joined = lines[-1] + separator + part if lines[-1] else part
         if _width(joined) <= width:
             lines[-1] = joined
         elif " " in part:
@@ -129,10 +137,10 @@ def _widths(rows: Iterable[Sequence[str]]) -> list[int]:
 
 
 def _width(text: str) -> int:
-    """The columns of a terminal that a text takes."""
+    """Return the display width of the text in terminal columns."""
     if text.isascii():
         return len(text)
-    # Importing it takes a moment.
+    # Imported here because the import is slow.
     from rich.cells import cell_len
 
     return cell_len(text)

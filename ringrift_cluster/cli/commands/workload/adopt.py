@@ -1,4 +1,4 @@
-"""The command `workload adopt`: has the loop run the programs of a checkout."""
+"""The `workload adopt` command, which registers a project so that the training pipeline runs its programs."""
 
 from __future__ import annotations
 
@@ -39,92 +39,104 @@ from statemachine.schema.peers import PeerStatus
 from statemachine.settings import codec as settings_codec
 from statemachine.settings.game_configs import GameConfig
 
-#: how long the command waits for the first job of the loop, and how often it looks
+#: Timeout and polling interval of the wait for the pipeline's first job.
 BEGIN_S, LOOK_S = 60.0, 0.5
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """What was found and which settings were written, or would be."""
+    """The result of `workload adopt`: the trial results and the settings that were, or would be, written."""
 
     checkout: str
-    #: empty: that of each node
+    #: The Python interpreter. If empty, each node uses its own.
     python: str
     gpus: bool
     stages: list[StageResult]
     settings: dict[str, msgspec.Raw]
-    #: names of those settings that were written: all, or the templates of the stages that work
+    #: Names of the settings that were written. If a stage failed, only the templates of working stages are written.
     written: list[str]
-    #: what the programs cannot do, what the loop does instead, and its sizes
+    #: Features that the programs lack, the pipeline's fallbacks for them, and the chosen pipeline sizes.
     notes: list[str] = []
-    #: settings that are not as the checkout says, with the fields that differ; none of a new one
+    #: Settings that differ from the project's definition, with the differing fields. A new setting has no fields.
     changes: dict[str, list[str]] = {}
-    #: those of them that stay as somebody has set them
+    #: Settings in `changes` that a user has modified and that are therefore not overwritten.
     kept: list[str] = []
-    #: the version that new jobs ran before; empty: none
+    #: The code version that new jobs used before this command, or empty if there was none.
     before: str = ""
 
 
 OfProject = Annotated[
     str,
-    Option("--project", help="The project that it is, where that was adopted from another folder.", names="project"),
+    Option("--project", help="Project name, if the project was registered from another directory.", names="project"),
 ]
 
 
 def adopt(
     call: CliCall,
-    checkout: Annotated[Path, Argument(help="A RingRift checkout, or one with a ringrift.toml.")],
-    python: Annotated[Path | None, Option(help="Its Python; else that of its .venv or venv, or of each node.")] = None,
-    config: Annotated[list[str] | None, Option(help="Game configs to play, such as square8_2p.")] = None,
+    checkout: Annotated[Path, Argument(help="A RingRift checkout, or a project directory with a ringrift.toml.")],
+    python: Annotated[
+        Path | None,
+        Option(help="Python interpreter of the project. Default: the one in .venv or venv, otherwise each node's own."),
+    ] = None,
+    config: Annotated[list[str] | None, Option(help="Game configs to train, such as square8_2p.")] = None,
     gpus: Annotated[
-        bool | None, Option("--gpus/--no-gpus", help="Whether programs get GPUs; else whether a node has one.")
+        bool | None, Option("--gpus/--no-gpus", help="Run the programs on GPUs. Default: yes, if any node has a GPU.")
     ] = None,
     trial: Annotated[
-        bool, Option("--try/--no-try", help="Try what the programs do; else only ask known ones for their options.")
+        bool,
+        Option(
+            "--try/--no-try",
+            help="Test each program with a trial run. With --no-try, only the options of known programs are checked.",
+        ),
     ] = True,
     reset: Annotated[
-        bool, Option("--reset", help="Also replace what somebody has changed since, and choose sizes anew.")
+        bool, Option("--reset", help="Also overwrite manually changed settings, and recompute the pipeline sizes.")
     ] = False,
     of_project: OfProject = "",
     in_place: Annotated[
-        bool, Option("--in-place", help="Do not bring its files to the nodes: each has them at the same path.")
+        bool, Option("--in-place", help="Do not upload the project. Every node must have it at the same path.")
     ] = False,
-    dry_run: Annotated[bool, Option("--dry-run", help="Print what would be set, and run and write nothing.")] = False,
+    dry_run: Annotated[
+        bool, Option("--dry-run", help="Print the settings without running programs or writing anything.")
+    ] = False,
 ) -> None:
-    """Have the loop run the programs of a checkout. They travel to the nodes."""
+    """Register a project for the training pipeline.
+
+    The project's code is distributed to the nodes, and the pipeline runs its programs.
+    """
     checkout = checkout.expanduser().absolute()
     try:
         if not dry_run and wizard.is_needed(checkout):
             wizard.for_stages(checkout)
         interpreter = manifest.python_of(checkout, python)
-        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as place:
-            one = _Adoption(client, checkout, interpreter, gpus, config, of_project)
-            copy = one.found if in_place else one.pack(Path(place), quiet=call.as_json, dry_run=dry_run)
-            trials = [] if dry_run else list(_tried(copy, one.configs, one.python, call, client, run=trial))
+        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+            adoption = _Adoption(client, checkout, interpreter, gpus, config, of_project)
+            copy = adoption.found if in_place else adoption.pack(Path(temp_dir), quiet=call.as_json, dry_run=dry_run)
+            trials = [] if dry_run else list(_tried(copy, adoption.configs, adoption.python, call, client, run=trial))
             stages = code_versions.explained(
-                [stage for tried in trials for stage in tried.stages], one.found, copy.checkout
+                [stage for trial_group in trials for stage in trial_group.stages], adoption.found, copy.checkout
             )
-            jobs = _jobs_at_a_time(client, one.gpus)
-            notes = one.fit(trials, jobs, reset=reset)
-            told = one.write(stages, trials, notes, reset=reset, dry_run=dry_run)
-            call.emit(told, _adopted_lines)
-            good = not any(stage.problem for stage in stages)
-            if good and stages and jobs and not call.as_json:
-                _wait_for_first_job(client, one.keys[0])
+            jobs = _jobs_at_a_time(client, adoption.gpus)
+            notes = adoption.fit(trials, jobs, reset=reset)
+            result = adoption.write(stages, trials, notes, reset=reset, dry_run=dry_run)
+            call.emit(result, _adopted_lines)
+            succeeded = not any(stage.problem for stage in stages)
+            if succeeded and stages and jobs and not call.as_json:
+                _wait_for_first_job(client, adoption.keys[0])
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
-    if not good:
+    if not succeeded:
         raise Exit(EXIT_REFUSED)
-    for ended in trials:
-        shutil.rmtree(ended.place, ignore_errors=True)
+    for trial_result in trials:
+        shutil.rmtree(trial_result.place, ignore_errors=True)
 
 
 class _Adoption:
-    """What one run of the command has found out of the checkout and of the cluster, in the order of the methods."""
+    """The state of one `workload adopt` run. Call the methods in the order in which they are defined."""
 
     def __init__(
         self, client: Client, checkout: Path, python: str, gpus: bool | None, configs: list[str] | None, name: str
     ) -> None:
-        """Raises BadProject."""
+        """Read the project and the cluster settings. Raises BadProject."""
         self._client = client
         self._given_python = python
         self._level = settled_feature_level(client)
@@ -137,14 +149,14 @@ class _Adoption:
                 err=True,
             )
         self.gpus = gpus if gpus is not None else client.gpus().offered > 0
-        found = manifest.find(checkout, python, self.gpus)
-        self.keys = tuple(configs or found.configs)
+        project = manifest.find(checkout, python, self.gpus)
+        self.keys = tuple(configs or project.configs)
         self._there = {row.name: row for row in client.settings().settings if row.version}
-        self._name = name or setting_changes.project_name(self._there, found.checkout)
-        own = str(found.checkout), self._name
-        self._others = setting_changes.templates_of_others(self._there, own, self.keys)
-        first = setting_changes.first_checkout(self._there, self._name, found.checkout)
-        self.found = manifest.apart(found, self._others, first)
+        self._name = name or setting_changes.project_name(self._there, project.checkout)
+        identity = str(project.checkout), self._name
+        self._others = setting_changes.templates_of_others(self._there, identity, self.keys)
+        first_checkout = setting_changes.first_checkout(self._there, self._name, project.checkout)
+        self.found = manifest.apart(project, self._others, first_checkout)
         self.configs = {key: manifest.game_config(self.found, key) for key in self.keys}
         for key, value in self.configs.items():
             _refuse_other_models(client, self._there.get(f"config/{key}"), key, value)
@@ -155,180 +167,223 @@ class _Adoption:
         return self._given_python or sys.executable
 
     def pack(self, place: Path, *, quiet: bool, dry_run: bool) -> Project:
-        """Pack the files, where the cluster knows how they travel; returns the project as nodes will have it."""
+        """Pack the project if the cluster supports code distribution, and return it as the nodes will unpack it."""
         if self._level < 3:
             return self.found
         self.found = replace(self.found, travels=self._name)
         with told(quiet=quiet or dry_run) as observer:
-            observer.tries("version", "its files, as nodes will have them")
+            observer.tries("version", "the packed project files")
             if dry_run:
                 return self.found
             self._packed = code_versions.pack(self.found, place)
             return code_versions.unpack(self.found, self._packed, place)
 
     def fit(self, trials: list[_Tried], jobs: int, *, reset: bool) -> list[str]:
-        """Choose the sizes of the loop by what the programs can do; returns what is to be said of both."""
-        known = {
+        """Size the pipeline for the programs' capabilities, and return notes on the capabilities and the sizes."""
+        previous_configs = {
             key: None if reset else setting_changes.adopted(self._there, key, value)
             for key, value in self.configs.items()
         }
-        can = {key: tried.abilities for tried in trials for key in tried.keys if tried.abilities}
+        capabilities = {
+            key: trial_group.abilities for trial_group in trials for key in trial_group.keys if trial_group.abilities
+        }
         if (self.found.checkout / manifest.FILE).is_file():
-            can = setting_changes.remembered(self._there, known) | can
-        for key, ability in can.items():
-            fit = abilities.fitted(self.found, ability, max(jobs, 1), self.configs[key].players, known[key])
-            self.found = replace(self.found, stages=fit.stages)
-            self.configs[key] = manifest.game_config(fit, key)
-        notes = list(dict.fromkeys(note for one in can.values() for note in one.notes))
-        return notes + [f"{key}: {sizing.in_words(one)}" for key, one in self.configs.items()]
+            capabilities = setting_changes.remembered(self._there, previous_configs) | capabilities
+        for key, ability in capabilities.items():
+            fitted_project = abilities.fitted(
+                self.found, ability, max(jobs, 1), self.configs[key].players, previous_configs[key]
+            )
+            self.found = replace(self.found, stages=fitted_project.stages)
+            self.configs[key] = manifest.game_config(fitted_project, key)
+        notes = list(dict.fromkeys(note for entry in capabilities.values() for note in entry.notes))
+        return notes + [f"{key}: {sizing.in_words(entry)}" for key, entry in self.configs.items()]
 
     def write(
         self, stages: list[StageResult], trials: list[_Tried], notes: list[str], *, reset: bool, dry_run: bool
     ) -> Adopted:
-        """Write what differs from the cluster's settings: all, or the templates that work where some do not."""
-        good, packed, there = not any(stage.problem for stage in stages), self._packed, self._there
-        wanted = _settings(self.found, self._given_python, self.configs, self._level)
-        wanted = {name: value for name, value in wanted.items() if name.removeprefix("template/") not in self._others}
-        # What else somebody has changed in these stays, and so does its author.
-        grown = {} if reset else setting_changes.with_new_stages(there, wanted)
-        there = there | grown
-        changes = setting_changes.find(there, wanted)
-        kept = [] if reset else [name for name in changes if setting_changes.is_own(name, there, wanted)]
-        wanted = {name: wanted[name] for name in changes if name not in kept}
-        wanted |= {name: row.value for name, row in grown.items()}
+        """Write the settings that differ from the cluster's. If a stage failed, write only the working templates."""
+        succeeded, packed, current_settings = not any(stage.problem for stage in stages), self._packed, self._there
+        new_settings = _settings(self.found, self._given_python, self.configs, self._level)
+        new_settings = {
+            name: value for name, value in new_settings.items() if name.removeprefix("template/") not in self._others
+        }
+        # When new stages are added to a setting, keep its other manual changes and its author.
+        extended_settings = {} if reset else setting_changes.with_new_stages(current_settings, new_settings)
+        current_settings = current_settings | extended_settings
+        changes = setting_changes.find(current_settings, new_settings)
+        preserved_names = (
+            [] if reset else [name for name in changes if setting_changes.is_own(name, current_settings, new_settings)]
+        )
+        new_settings = {name: new_settings[name] for name in changes if name not in preserved_names}
+        new_settings |= {name: row.value for name, row in extended_settings.items()}
         working = {f"template/{stage.template}" for stage in stages}
         working -= {f"template/{stage.template}" for stage in stages if stage.problem}
-        # Without its version a project has no files for the templates that work.
-        written = [] if dry_run else [name for name in wanted if good or (name in working and not packed)]
-        if packed and good:
-            publish(self._client, self.found, packed, there)
+        # Working templates cannot run without the project's code version, which is published only on success.
+        written = [] if dry_run else [name for name in new_settings if succeeded or (name in working and not packed)]
+        if packed and succeeded:
+            publish(self._client, self.found, packed, current_settings)
             notes = notes + code_versions.notes_on(self.found, packed)
-        first = _first_models(self._client, self.found, trials) if good else {}
+        initial_models = _first_models(self._client, self.found, trials) if succeeded else {}
         for name in written:
-            self._client.change_setting(name, wanted[name], by=grown[name].by if name in grown else "adopt")
-        for key, digest in first.items():
+            self._client.change_setting(
+                name, new_settings[name], by=extended_settings[name].by if name in extended_settings else "adopt"
+            )
+        for key, digest in initial_models.items():
             self._client.promote(key, digest, "the first model of its config, which the trial of its programs made")
-        before = now.title if (now := setting_changes.selected_version(there, self._name)) else ""
+        previous_title = (
+            selected_version.title
+            if (selected_version := setting_changes.selected_version(current_settings, self._name))
+            else ""
+        )
         checkout = str(self.found.checkout)
-        return Adopted(checkout, self._given_python, self.gpus, stages, wanted, written, notes, changes, kept, before)
+        return Adopted(
+            checkout,
+            self._given_python,
+            self.gpus,
+            stages,
+            new_settings,
+            written,
+            notes,
+            changes,
+            preserved_names,
+            previous_title,
+        )
 
 
 class _Tried(msgspec.Struct, frozen=True):
-    """Configs for the same number of players, and what the trials with the first of them came to."""
+    """The game configs that have the same number of players, and the trial results for the first of them."""
 
     keys: list[str]
     place: Path
     stages: list[StageResult]
-    #: of the programs of a project with a file of its own
+    #: Capabilities of the programs. Detected only for projects that have a ringrift.toml.
     abilities: Abilities | None = None
 
 
 def _tried(
-    found: Project, configs: dict[str, GameConfig], python: str, call: CliCall, client: Client, *, run: bool
+    project: Project, configs: dict[str, GameConfig], python: str, call: CliCall, client: Client, *, run: bool
 ) -> Iterator[_Tried]:
-    """Try the programs with one config for each number of players, until something fails. Raises BadProject."""
-    first: dict[str, str] = {}
-    numbers = sorted({one.players for one in configs.values()})
-    for players in numbers:
-        keys = [key for key, one in configs.items() if one.players == players]
-        place = Path(tempfile.mkdtemp(prefix="ringrift-adopt-"))
+    """Run trials with one game config for each number of players, and stop at the first failure. Raises BadProject."""
+    config_by_digest: dict[str, str] = {}
+    player_counts = sorted({game_config.players for game_config in configs.values()})
+    for players in player_counts:
+        keys = [key for key, game_config in configs.items() if game_config.players == players]
+        trial_dir = Path(tempfile.mkdtemp(prefix="ringrift-adopt-"))
         with interrupts() as interrupted, told(quiet=call.as_json) as observer:
-            if len(numbers) > 1:
+            if len(player_counts) > 1:
                 observer.tries(keys[0], f"{players} players")
             stages = []
             for stage in stage_trials.try_stages(
-                found, keys[0], python, place, run=run, interrupted=interrupted, observer=observer
+                project, keys[0], python, trial_dir, run=run, interrupted=interrupted, observer=observer
             ):
                 stages.append(stage)
-                if stage.stage == "initial" and stage.file and _begins_with_trial(client, found, keys[0]):
-                    _refuse_known_weights(client, keys[0], Path(stage.file), first)
-            can = None
-            if run and (found.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
-                more = AbilityTrials(found, keys[0], stages, place, interrupted=interrupted, observer=observer)
-                can = more.find(configs[keys[0]].gate.baselines)
-                stages += can.failed
-        yield _Tried(keys, place, stages, can)
+                if stage.stage == "initial" and stage.file and _begins_with_trial(client, project, keys[0]):
+                    _refuse_known_weights(client, keys[0], Path(stage.file), config_by_digest)
+            capabilities = None
+            if run and (project.checkout / manifest.FILE).is_file() and not any(stage.problem for stage in stages):
+                capability_trials = AbilityTrials(
+                    project, keys[0], stages, trial_dir, interrupted=interrupted, observer=observer
+                )
+                capabilities = capability_trials.find(configs[keys[0]].gate.baselines)
+                stages += capabilities.failed
+        yield _Tried(keys, trial_dir, stages, capabilities)
         if any(stage.problem for stage in stages):
             return
 
 
 def _jobs_at_a_time(client: Client, gpus: bool) -> int:
-    """How many jobs the fleet runs at a time."""
+    """Return the number of jobs that the cluster can run concurrently."""
     if gpus:
         return client.gpus().offered
     peers = [peer for peer in client.peers().peers if peer.status is PeerStatus.ALIVE and not peer.draining]
     return sum(peer.facts.cpu_slots for peer in peers)
 
 
-def _first_models(client: Client, found: Project, trials: list[_Tried]) -> dict[str, str]:
-    """Upload the models of the trials for configs without a champion, so that nobody waits for other ones."""
-    made = {
-        one.keys[0]: stage.file for one in trials for stage in one.stages if stage.stage == "initial" and stage.file
+def _first_models(client: Client, project: Project, trials: list[_Tried]) -> dict[str, str]:
+    """Upload each trial's initial model for configs that have no champion, so that no job has to create another."""
+    model_files = {
+        trial_group.keys[0]: stage.file
+        for trial_group in trials
+        for stage in trial_group.stages
+        if stage.stage == "initial" and stage.file
     }
     return {
         key: client.upload(Path(file), kind="model", config=key)
-        for key, file in made.items()
-        if _begins_with_trial(client, found, key)
+        for key, file in model_files.items()
+        if _begins_with_trial(client, project, key)
     }
 
 
-def _begins_with_trial(client: Client, found: Project, key: str) -> bool:
-    """Whether the model that a config's trial makes is its first one: not where the loop's own items do more."""
-    if any(stage.trial for stage in found.stages if stage.name == "initial"):
+def _begins_with_trial(client: Client, project: Project, key: str) -> bool:
+    """Return whether the model from a config's trial run should become its first champion.
+
+    It should not if the config has a champion, or if the trial runs a reduced version of the initial stage.
+    """
+    if any(stage.trial for stage in project.stages if stage.name == "initial"):
         return False
     return not client.models(ModelFilter(config=key, status="champion", limit=1)).models
 
 
 def _wait_for_first_job(client: Client, key: str) -> None:
-    """Say what the loop waits for, until it plays."""
-    said, until = "", time.monotonic() + BEGIN_S
-    while time.monotonic() < until:
-        stages = [stage for one in client.pipeline().configs if one.config == key for stage in one.stages]
-        now = next(
+    """Print the status of the first pipeline stage until a job is running or the timeout expires."""
+    last_line, deadline = "", time.monotonic() + BEGIN_S
+    while time.monotonic() < deadline:
+        stages = [
+            stage
+            for config_status in client.pipeline().configs
+            if config_status.config == key
+            for stage in config_status.stages
+        ]
+        line = next(
             (f"{stage.stage:<12} {stage.state}" for stage in stages if stage.stage in ("initial", "selfplay")), ""
         )
-        if now != said:
-            print_text(now, err=True)
-            said = now
+        if line != last_line:
+            print_text(line, err=True)
+            last_line = line
         if any(stage.running for stage in stages):
             return
-        time.sleep(LOOK_S)  # the leader queues the first items within a second or two
+        time.sleep(LOOK_S)  # The leader queues the first work items within a second or two.
 
 
-def _settings(found: Project, python: str, configs: dict[str, GameConfig], level: int) -> dict[str, msgspec.Raw]:
-    """The templates of the stages, those of the other scripts of a known project, and the configs.
+def _settings(project: Project, python: str, configs: dict[str, GameConfig], level: int) -> dict[str, msgspec.Raw]:
+    """Return the settings for a project: stage templates, the other templates of a known project, and game configs.
 
-    A cluster below level 3 does without what came with it. What came before is needed, and asks for the level.
+    Below feature level 3, fields that were added in level 3 are omitted. Level 2 fields are required and always
+    included, so a cluster at level 1 asks the user to raise the level.
     """
-    templates = {stage.template: stage.program for stage in found.stages}
-    if not (found.checkout / manifest.FILE).is_file():
-        others = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
+    templates = {stage.template: stage.program for stage in project.stages}
+    if not (project.checkout / manifest.FILE).is_file():
+        shipped_names = sorted(path.stem for path in manifest.TEMPLATES.glob("*.json"))
         templates = {
-            name: manifest.placed(manifest.shipped(name), found.checkout, python) for name in others
+            name: manifest.placed(manifest.shipped(name), project.checkout, python) for name in shipped_names
         } | templates
     values = {f"template/{name}": value for name, value in templates.items()}
-    values = {name: code_versions.placed(value, found) for name, value in values.items()}
-    named = {**values, **{f"config/{key}": value for key, value in configs.items()}}
-    known = {name: as_known_at(value, max(level, 2)) for name, value in named.items()}
-    return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in known.items()}
+    values = {name: code_versions.placed(value, project) for name, value in values.items()}
+    settings = {**values, **{f"config/{key}": value for key, value in configs.items()}}
+    supported_settings = {name: as_known_at(value, max(level, 2)) for name, value in settings.items()}
+    return {name: msgspec.Raw(settings_codec.encode(value).encode()) for name, value in supported_settings.items()}
 
 
-def _refuse_other_models(client: Client, row: SettingView | None, key: str, wanted: GameConfig) -> None:
-    """The models of other programs cannot be read by these."""
+def _refuse_other_models(client: Client, row: SettingView | None, key: str, new_config: GameConfig) -> None:
+    """Raise BadProject if the config already has models from another template, which the new programs cannot read."""
     if row is None:
         return
-    old = msgspec.json.decode(row.value, type=GameConfig)
-    if old.initial.template != wanted.initial.template and client.models(ModelFilter(config=key, limit=1)).models:
+    old_config = msgspec.json.decode(row.value, type=GameConfig)
+    if (
+        old_config.initial.template != new_config.initial.template
+        and client.models(ModelFilter(config=key, limit=1)).models
+    ):
         raise BadProject(
-            f"config/{key} has models of its template {old.initial.template!r}, which other programs cannot read; "
-            "choose another --config"
+            f"config/{key} already has models from the template {old_config.initial.template!r}, which this project's "
+            "programs cannot read; choose another --config"
         )
 
 
 def _refuse_known_weights(client: Client, key: str, file: Path, first: dict[str, str]) -> None:
-    """A model belongs to one config. `first` has the configs of those that other trials made, by digest.
+    """Raise BadProject if the initial model already belongs to another game config.
 
-    Raises BadProject before the other stages take their time.
+    `first` maps the model digests of earlier trials to their configs. The check runs before the remaining stages so
+    that it fails early.
     """
     digest = sha256_of(file)
     owner = first.setdefault(digest, key)
@@ -336,34 +391,36 @@ def _refuse_known_weights(client: Client, key: str, file: Path, first: dict[str,
         owner = client.model(digest).model.config
     if owner != key:
         raise BadProject(
-            f"[initial] makes the same weights for {key} as for {owner}, and a model belongs to one config; "
-            "have its program draw them with {seed}, which differs"
+            f"[initial] produces the same weights for {key} as for {owner}, but a model can belong to only one config; "
+            "initialize the weights from {seed}, which differs for each config"
         )
 
 
 def _adopted_lines(value: Adopted) -> Iterable[Printable]:
-    bad = [stage for stage in value.stages if stage.problem]
-    for stage in bad:
+    failed_stages = [stage for stage in value.stages if stage.problem]
+    for stage in failed_stages:
         yield f"{stage.stage} failed with the template {stage.template}:"
         yield "\n".join(f"  {line}" for line in stage.problem.splitlines())
         if stage.folder:
-            yield f"  its logs are in {stage.folder}"
-    if bad:
-        then = f"New jobs go on with version {value.before} until" if value.before else "The loop begins when"
-        yield f"written: {', '.join(value.written) or 'nothing'}. {then} all stages work:"
-        yield "correct what failed and run the same command again"
+            yield f"  logs: {stage.folder}"
+    if failed_stages:
+        consequence = (
+            f"New jobs keep using version {value.before} until" if value.before else "The pipeline starts when"
+        )
+        yield f"settings written: {', '.join(value.written) or 'none'}. {consequence} all stages work:"
+        yield "fix the errors above and run the same command again"
         return
     for name in value.kept:
-        stays = "gets the new stages and else stays" if name in value.settings else "stays"
-        yield f"{name} {stays} as somebody has set it; --reset replaces it:"
+        effect = "gets the new stages and keeps" if name in value.settings else "keeps"
+        yield f"{name} {effect} its manual changes; use --reset to overwrite them:"
         yield from (f"  {line}" for line in value.changes[name])
     if not value.stages:
-        told = {name: "\n".join(lines) for name, lines in value.changes.items()}
-        told |= dict.fromkeys(value.kept, "with the new stages")
-        rows = ((name, told.get(name) or bytes(text).decode()) for name, text in value.settings.items())
+        descriptions = {name: "\n".join(lines) for name, lines in value.changes.items()}
+        descriptions |= dict.fromkeys(value.kept, "with the new stages")
+        rows = ((name, descriptions.get(name) or bytes(text).decode()) for name, text in value.settings.items())
         yield Table(["setting", "value"], rows)
         return
-    yield f"{len(value.settings)} settings are written; the loop runs on {'GPUs' if value.gpus else 'CPUs'}:"
+    yield f"settings written: {len(value.settings)}; the pipeline runs on {'GPUs' if value.gpus else 'CPUs'}:"
     yield from (f"  ringrift-node settings show {name}" for name in value.settings if name.startswith("config/"))
     yield from value.notes
-    yield "see what it does with `ringrift-node pipeline` and `ringrift-node events -f`"
+    yield "follow the progress with `ringrift-node pipeline` and `ringrift-node events -f`"

@@ -1,4 +1,4 @@
-"""The command `workload try`: runs a template once, outside the queue."""
+"""The `workload` command group, and `workload try`, which runs a job template once outside the queue."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ from statemachine.settings import codec as settings_codec
 from statemachine.settings.projects import ProjectVersions
 from statemachine.settings.templates import Template
 
-app = Group(help="Programs and the templates that start them.")
+app = Group(help="Register projects, manage code versions and test job templates.")
 
 
 class DryRun(msgspec.Struct, frozen=True):
-    """What would be started."""
+    """The command and environment that a trial run would use."""
 
     argv: tuple[str, ...]
     cwd: str
@@ -55,44 +55,64 @@ app.command("use")(use)
 def try_template(
     call: CliCall,
     template: Annotated[
-        str, Argument(help="A template of the cluster by its name, or @FILE with its JSON.", names="template")
+        str,
+        Argument(help="The name of a job template in the cluster, or @FILE with a JSON template.", names="template"),
     ],
     param: Params = None,
-    input_file: Annotated[list[str] | None, Option("--input", "-i", help="name=path of an input file.")] = None,
+    input_file: Annotated[list[str] | None, Option("--input", "-i", help="An input file, as NAME=PATH.")] = None,
     config: Annotated[str, Option(help="Game config, such as hex8_2p.")] = "",
-    stop_after: Annotated[float, Option(help="End it after so many seconds, as the cluster would.", min=0)] = 0,
-    grace: Annotated[float, Option(help="Seconds from SIGTERM to SIGKILL when the template has none.", min=0)] = 60,
-    dry_run: Annotated[bool, Option("--dry-run", help="Print the command that would be started.")] = False,
-    node: Annotated[str, Option(help="Run it on this node instead; inputs are files there.")] = "",
-    folder: Annotated[Path | None, Option(help="Work here; else in a new directory, which is kept.")] = None,
+    stop_after: Annotated[
+        float, Option(help="Stop the program after this many seconds, as the cluster would stop a job.", min=0)
+    ] = 0,
+    grace: Annotated[
+        float, Option(help="Seconds between SIGTERM and SIGKILL, unless the template sets a grace period.", min=0)
+    ] = 60,
+    dry_run: Annotated[bool, Option("--dry-run", help="Print the command without running it.")] = False,
+    node: Annotated[str, Option(help="Run on this node instead of locally. Input paths refer to that node.")] = "",
+    folder: Annotated[
+        Path | None, Option(help="Working directory. Default: a new temporary directory, which is kept.")
+    ] = None,
 ) -> None:
-    """Run a template once, outside the queue. Prints how it ended and what would count."""
-    wanted = _template(template, call)
-    params = renamed(wanted, dict(name_and_value(text, "--param") for text in param or ()))
-    given = dict(name_and_value(text, "--input") for text in input_file or ())
+    """Run a job template once, outside the queue.
+
+    Prints how the program exited and the results that the cluster would record.
+    """
+    job_template = _template(template, call)
+    params = renamed(job_template, dict(name_and_value(text, "--param") for text in param or ()))
+    input_paths = dict(name_and_value(text, "--input") for text in input_file or ())
     if node:
-        if wanted.project:
-            raise fail(f"the project {wanted.project} is tried on this machine; leave out --node.", EXIT_USAGE)
+        if job_template.project:
+            raise fail(
+                f"templates of the project {job_template.project} can only be tried locally; omit --node.", EXIT_USAGE
+            )
         if dry_run or folder is not None:
-            raise fail("--dry-run and --folder are for a trial here, without --node.", EXIT_USAGE)
-        wish = Try(msgspec.Raw(settings_codec.encode(wanted).encode()), node, params, given, config, stop_after, grace)
-        _try_on_node(wish, call)
+            raise fail("--dry-run and --folder cannot be combined with --node.", EXIT_USAGE)
+        request = Try(
+            msgspec.Raw(settings_codec.encode(job_template).encode()),
+            node,
+            params,
+            input_paths,
+            config,
+            stop_after,
+            grace,
+        )
+        _try_on_node(request, call)
         return
-    inputs = {name: Path(path).expanduser() for name, path in given.items()}
+    inputs = {name: Path(path).expanduser() for name, path in input_paths.items()}
     for name, path in inputs.items():
         if not path.is_file():
-            raise fail(f"--input {name}: {path} is no file.", EXIT_USAGE)
-    place = (folder or Path(tempfile.mkdtemp(prefix="ringrift-try-"))).absolute()
+            raise fail(f"invalid --input {name}: {path} is not a file.", EXIT_USAGE)
+    work_dir = (folder or Path(tempfile.mkdtemp(prefix="ringrift-try-"))).absolute()
     try:
-        place.mkdir(parents=True, exist_ok=True)
-        if wanted.project:
-            wanted = _with_files(wanted, place, call)
-        trial = Trial(place, wanted, params, inputs, config=config, grace_s=grace)
+        work_dir.mkdir(parents=True, exist_ok=True)
+        if job_template.project:
+            job_template = _with_files(job_template, work_dir, call)
+        trial = Trial(work_dir, job_template, params, inputs, config=config, grace_s=grace)
     except (BadProject, TrialError, OSError) as error:
-        raise fail(f"the template {template}: {error}.", EXIT_USAGE) from error
+        raise fail(f"cannot run the template {template}: {error}.", EXIT_USAGE) from error
     if dry_run:
-        made = trial.rendered
-        call.emit(DryRun(made.argv, made.cwd, trial.env, made.result), _dry_run_lines)
+        rendered = trial.rendered
+        call.emit(DryRun(rendered.argv, rendered.cwd, trial.env, rendered.result), _dry_run_lines)
         return
     if not call.as_json:
         sys.stderr.write(f"running in {trial.folder.path} (Ctrl-C stops it as the cluster would)\n")
@@ -101,43 +121,43 @@ def try_template(
             report = trial.run(stop_after_s=stop_after, on_progress=_print_progress, interrupted=interrupted)
     except TrialError as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
-    call.emit(report, lambda said: [*_report_lines(said), f"logs         {trial.folder.path}"])
+    call.emit(report, lambda result: [*_report_lines(result), f"logs         {trial.folder.path}"])
     if report.verdict == "failed":
         raise Exit(EXIT_REFUSED)
 
 
-def _try_on_node(wish: Try, call: CliCall) -> None:
-    """Run it on a node of the cluster, also one behind NAT. Ctrl-C stops it there."""
+def _try_on_node(request: Try, call: CliCall) -> None:
+    """Run a trial on a cluster node, even if the node is behind NAT. Ctrl-C stops the remote program."""
     with call.connect() as client:
-        for seen in client.try_template(wish):
+        for event in client.try_template(request):
             if call.as_json:
-                emit_json(seen)
-            match seen:
+                emit_json(event)
+            match event:
                 case Started() if not call.as_json:
-                    sys.stderr.write(f"running on {seen.node_id} in {seen.folder} (Ctrl-C stops it)\n")
+                    sys.stderr.write(f"running on {event.node_id} in {event.folder} (Ctrl-C stops it)\n")
                 case Advanced() if not call.as_json:
-                    _print_progress(seen.progress)
+                    _print_progress(event.progress)
                 case Ended():
                     if not call.as_json:
-                        emit(seen, False, _ended_lines)
-                    if seen.report.verdict == "failed":
+                        emit(event, False, _ended_lines)
+                    if event.report.verdict == "failed":
                         raise Exit(EXIT_REFUSED)
                 case NotTried():
-                    raise fail(f"{wish.node_id} could not try it: {seen.detail}.", EXIT_USAGE)
+                    raise fail(f"{request.node_id} could not run the template: {event.detail}.", EXIT_USAGE)
 
 
 def _ended_lines(ended: Ended) -> Iterable[Printable]:
     for stream, text in (("stdout", ended.stdout), ("stderr", ended.stderr)):
         if text.strip():
-            yield f"--- {stream}, its end"
+            yield f"--- last lines of {stream}"
             yield text.rstrip("\n")
     yield "---"
     yield from _report_lines(ended.report)
 
 
 def _print_progress(progress: Progress) -> None:
-    aims = f" of {pairs(progress.total)}" if progress.total else ""
-    print_text(f"progress {pairs(progress.counts)}{aims}", err=True)
+    totals = f" of {pairs(progress.total)}" if progress.total else ""
+    print_text(f"progress {pairs(progress.counts)}{totals}", err=True)
 
 
 def _template(template: str, call: CliCall) -> Template:
@@ -150,21 +170,24 @@ def _template(template: str, call: CliCall) -> Template:
         text_files.parse_json(raw.decode())
         decoded = decode_setting("template/tried", raw.decode())
     except ValueError as error:
-        raise fail(f"the template {template.lstrip('@')}: {error}.", EXIT_USAGE) from error
-    assert isinstance(decoded, Template)  # the group says so
+        raise fail(f"invalid template {template.lstrip('@')}: {error}.", EXIT_USAGE) from error
+    assert isinstance(decoded, Template)  # Settings under template/ always decode to a Template.
     return decoded
 
 
-def _with_files(template: Template, place: Path, call: CliCall) -> Template:
-    """The template in the selected version of its project, which is fetched and built. Raises BadProject."""
+def _with_files(template: Template, work_dir: Path, call: CliCall) -> Template:
+    """Download and build the project's selected code version, and return the template bound to it.
+
+    Raises BadProject.
+    """
     with call.connect() as client:
         project = client.setting(f"project/{template.project}")
         versions = msgspec.json.decode(project.value, type=ProjectVersions)
         version = versions.find(versions.selected)
-        assert version is not None  # or the setting would have been refused
-        client.download(version.digest, place / "project.tar.gz")
-    make(place / "project.tar.gz", version, place / template.project)
-    return in_tree(template, version, place / template.project)
+        assert version is not None  # The cluster rejects a project setting whose selected version is missing.
+        client.download(version.digest, work_dir / "project.tar.gz")
+    make(work_dir / "project.tar.gz", version, work_dir / template.project)
+    return in_tree(template, version, work_dir / template.project)
 
 
 def _dry_run_lines(run: DryRun) -> Iterable[Printable]:
@@ -179,7 +202,7 @@ def _report_lines(report: Report) -> Iterable[Printable]:
     yield f"program      {' '.join(report.argv)}"
     yield f"ended        by {report.ended_by}, exit code {report.exit_code}, after {report.seconds:g} s"
     if report.stop_seconds:
-        yield f"stopped      {report.stop_seconds:g} s after it was told to"
+        yield f"stopped      {report.stop_seconds:g} s after the stop request"
     if report.progress:
         yield f"progress     {pairs(report.progress.counts)}"
     if report.verdict == "failed":

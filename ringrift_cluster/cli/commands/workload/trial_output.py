@@ -1,4 +1,4 @@
-"""What `workload adopt` says on stderr while it tries the programs of a checkout."""
+"""Progress messages that `workload adopt` prints to stderr during the trial runs of a project's programs."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from ringrift_cluster.cli.render.output import print_text
 from ringrift_cluster.projects import stage_trials
 from ringrift_cluster.projects.stage_trials import StageResult
 
-#: nothing is said for so long at most
+#: Minimum time without output before a "still running" message is printed.
 QUIET_S = 5.0
 
 
 class TrialOutput(stage_trials.TrialObserver):
-    """Says on stderr what the trials do, also when a program says nothing for a while."""
+    """Prints trial progress to stderr, including reminders while a program produces no output."""
 
     def __init__(self) -> None:
         self._said_at = time.monotonic()
@@ -27,30 +27,30 @@ class TrialOutput(stage_trials.TrialObserver):
 
     def started(self, stage: str, folder: str) -> None:
         self._running[stage] = time.monotonic()
-        self._say(stage, f"runs; its logs are in {folder}")
+        self._say(stage, f"running; logs are in {folder}")
 
     def advanced(self, stage: str, progress: Progress) -> None:
-        aims = {name: f" of {count}" for name, count in progress.total.items()}
-        self._say(stage, ", ".join(f"{count}{aims.get(name, '')} {name}" for name, count in progress.counts.items()))
+        totals = {name: f" of {count}" for name, count in progress.total.items()}
+        self._say(stage, ", ".join(f"{count}{totals.get(name, '')} {name}" for name, count in progress.counts.items()))
 
     def tries(self, stage: str, what: str) -> None:
         self._running[stage] = time.monotonic()
-        self._say(stage, f"tries {what}")
+        self._say(stage, f"testing {what}")
 
     def ended(self, found: StageResult) -> None:
         self._running.pop(found.stage, None)
-        made = pairs(found.counts) or pairs(found.metrics) or Path(found.file).name
-        good = f"works, {found.seconds:.0f} s: {made}" if found.seconds else "options fit"
-        self._say(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else good)
+        summary = pairs(found.counts) or pairs(found.metrics) or Path(found.file).name
+        success_text = f"passed in {found.seconds:.0f} s: {summary}" if found.seconds else "options are compatible"
+        self._say(found.stage, f"failed: {found.problem.splitlines()[0]}" if found.problem else success_text)
 
     def repeat(self) -> None:
-        """Say what still runs, when nothing was said for a while."""
+        """Print the stages that are still running, if nothing has been printed recently."""
         now = time.monotonic()
-        # The longer something takes, the less often it is worth a line.
+        # Print reminders less often the longer a stage runs.
         longest = now - min(self._running.values(), default=now)
         if now - self._said_at >= max(QUIET_S, longest / 5):
             for stage, since in list(self._running.items()):
-                self._say(stage, f"still runs, for {now - since:.0f} s")
+                self._say(stage, f"still running after {now - since:.0f} s")
 
     def _say(self, stage: str, text: str) -> None:
         self._said_at = time.monotonic()
@@ -59,18 +59,18 @@ class TrialOutput(stage_trials.TrialObserver):
 
 @contextmanager
 def told(*, quiet: bool) -> Iterator[stage_trials.TrialObserver]:
-    """What the trials tell of themselves, on stderr unless it is to be quiet."""
+    """Yield an observer that prints trial progress to stderr, or prints nothing if `quiet` is set."""
     if quiet:
         yield stage_trials.TrialObserver()
         return
-    output, over = TrialOutput(), Event()
+    output, finished = TrialOutput(), Event()
 
-    def look() -> None:
-        while not over.wait(1.0):
+    def print_reminders() -> None:
+        while not finished.wait(1.0):
             output.repeat()
 
-    Thread(target=look, name="trials", daemon=True).start()
+    Thread(target=print_reminders, name="trials", daemon=True).start()
     try:
         yield output
     finally:
-        over.set()
+        finished.set()

@@ -1,4 +1,4 @@
-"""The command that brings the present code of an adopted checkout to the nodes."""
+"""The `workload update` command, which distributes the current code of a registered project to the nodes."""
 
 from __future__ import annotations
 
@@ -24,60 +24,74 @@ from statemachine.settings.projects import ProjectVersion
 
 def update(
     call: CliCall,
-    checkout: Annotated[Path, Argument(help="The checkout that was adopted; else this folder.")] = Path(),
+    checkout: Annotated[
+        Path, Argument(help="Directory of a registered project. Default: the current directory.")
+    ] = Path(),
     trial: Annotated[
-        bool | None, Option("--try/--no-try", help="Run each stage once before; else only where ringrift.toml changed.")
+        bool | None,
+        Option(
+            "--try/--no-try", help="Test each stage with a trial run first. Default: only if ringrift.toml changed."
+        ),
     ] = None,
     of_project: OfProject = "",
 ) -> None:
-    """Have new jobs run the code of a checkout as it is now. Jobs that run stay at theirs."""
+    """Upload a project's current code for new jobs.
+
+    Running jobs keep their code version.
+    """
     checkout = checkout.expanduser().absolute()
     try:
-        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as place:
-            there = {row.name: row for row in client.settings().settings if row.version}
-            known = setting_changes.projects(there)
-            others = ", ".join(f"{name} from {one.checkout}" for name, one in known.items()) or "none"
+        with call.connect() as client, tempfile.TemporaryDirectory(prefix="ringrift-version-") as temp_dir:
+            current_settings = {row.name: row for row in client.settings().settings if row.version}
+            projects = setting_changes.projects(current_settings)
+            project_list = ", ".join(f"{name} from {entry.checkout}" for name, entry in projects.items()) or "none"
             try:
-                found = project.find(checkout, project.python_of(checkout, None))
+                local_project = project.find(checkout, project.python_of(checkout, None))
             except NoProject as error:
-                raise BadProject(f"{error}. Known projects are: {others}") from error
-            name = of_project or setting_changes.project_name(there, found.checkout)
-            if name not in known:
-                why = f"no project was adopted from {found.checkout} (known are: {others}; --project names one)"
-                if setting_changes.is_in_place(there, found.checkout):
-                    why = f"{found.checkout} was adopted in place: new jobs have its files as they are then"
-                raise BadProject(f"{why}; `ringrift-node workload adopt {checkout}` makes a first version")
-            found = replace(found, travels=name)
-            packed = code_versions.pack(found, Path(place))
-            now = setting_changes.selected_version(there, name)
-            changed = now is None or now.stages != packed.version.stages
+                raise BadProject(f"{error}. Registered projects: {project_list}") from error
+            name = of_project or setting_changes.project_name(current_settings, local_project.checkout)
+            if name not in projects:
+                problem = (
+                    f"no project was registered from {local_project.checkout} "
+                    f"(registered projects: {project_list}; select one with --project)"
+                )
+                if setting_changes.is_in_place(current_settings, local_project.checkout):
+                    problem = (
+                        f"{local_project.checkout} was registered with --in-place, "
+                        "so new jobs already use its current files"
+                    )
+                raise BadProject(f"{problem}; run `ringrift-node workload adopt {checkout}` to upload a first version")
+            local_project = replace(local_project, travels=name)
+            packed = code_versions.pack(local_project, Path(temp_dir))
+            selected_version = setting_changes.selected_version(current_settings, name)
+            changed = selected_version is None or selected_version.stages != packed.version.stages
             if not changed and not trial:
-                if packed.version.build and trial is None and known[name].find(packed.version.digest) is None:
-                    # All new work would wait if no node could build it.
-                    code_versions.unpack(found, packed, Path(place))
-                new = publish(client, found, packed, there)
-                told = Updated(name, packed.version, new, code_versions.notes_on(found, packed))
-                call.emit(told, _updated_lines)
+                if packed.version.build and trial is None and projects[name].find(packed.version.digest) is None:
+                    # Test the build locally, because a version that no node can build would block all new work.
+                    code_versions.unpack(local_project, packed, Path(temp_dir))
+                is_new = publish(client, local_project, packed, current_settings)
+                result = Updated(name, packed.version, is_new, code_versions.notes_on(local_project, packed))
+                call.emit(result, _updated_lines)
                 return
     except BadProject as error:
         raise fail(f"{error}.", EXIT_USAGE) from error
     if changed and not call.as_json:
-        print_text(f"{project.FILE} has changed, so its stages are adopted again", err=True)
+        print_text(f"{project.FILE} has changed, so its stages are being registered again", err=True)
     adopt(
         call,
         checkout,
-        config=setting_changes.configs_of(there, name) or None,
+        config=setting_changes.configs_of(current_settings, name) or None,
         trial=trial is not False,
         of_project=name,
     )
 
 
 class Updated(msgspec.Struct, frozen=True):
-    """The version that new jobs run."""
+    """The result of `workload update`: the code version that new jobs use."""
 
     project: str
     version: ProjectVersion
-    #: whether it is another one than before
+    #: Whether the version differs from the previously selected version.
     new: bool
     notes: list[str]
 

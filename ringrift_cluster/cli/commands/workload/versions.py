@@ -1,4 +1,4 @@
-"""Commands for the versions of a project's code."""
+"""Commands that list and select the code versions of a project."""
 
 from __future__ import annotations
 
@@ -21,52 +21,56 @@ from ringrift_cluster.projects.setting_changes import Settings
 from ringrift_cluster.protocol.projects import NewVersion, ProjectList, Selected, VersionView
 from statemachine.work.project_versions import PROJECT
 
-#: names of jobs and nodes in one cell
+#: Maximum number of job or node names in a table cell.
 NAMED = 2
 
 
-def publish(client: Client, found: Project, packed: PackedVersion, there: Settings) -> bool:
-    """Bring a version into the cluster and have new jobs run it; false when they do already.
+def publish(client: Client, project: Project, packed: PackedVersion, settings: Settings) -> bool:
+    """Upload a code version and select it for new jobs. Return False if it was already selected.
 
-    The packed code is uploaded either way: after a restore the cluster may list holders that no longer exist.
+    The archive is always uploaded, because after a restore the cluster may list replicas that no longer exist.
     """
-    version, now = packed.version, setting_changes.selected_version(there, found.travels)
+    version, selected_version = packed.version, setting_changes.selected_version(settings, project.travels)
     client.upload(packed.file, kind=PROJECT)
-    if now is not None and replace(now, packed_at_ms=version.packed_at_ms) == version:
+    if selected_version is not None and replace(selected_version, packed_at_ms=version.packed_at_ms) == version:
         return False
-    client.add_version(NewVersion(project=found.travels, version=version, checkout=str(found.checkout)))
+    client.add_version(NewVersion(project=project.travels, version=version, checkout=str(project.checkout)))
     return True
 
 
-def versions(call: CliCall, project: Annotated[str, Argument(help="Only this project.", names="project")] = "") -> None:
-    """List the versions of projects, newest first, and who has them."""
-    found = call.client.projects()
-    known = [one.name for one in found.projects]
-    if project and project not in known:
-        raise fail(f"no project is called {project!r}; known are {', '.join(known) or 'none'}.", EXIT_NOT_FOUND)
-    call.emit(ProjectList([one for one in found.projects if project in ("", one.name)]), _version_lines)
+def versions(
+    call: CliCall, project: Annotated[str, Argument(help="Show only this project.", names="project")] = ""
+) -> None:
+    """List code versions and the nodes that have them."""
+    response = call.client.projects()
+    project_names = [entry.name for entry in response.projects]
+    if project and project not in project_names:
+        raise fail(
+            f"unknown project {project!r}; registered projects: {', '.join(project_names) or 'none'}.", EXIT_NOT_FOUND
+        )
+    call.emit(ProjectList([entry for entry in response.projects if project in ("", entry.name)]), _version_lines)
 
 
 def _version_lines(value: ProjectList) -> Iterable[Printable]:
     if not value.projects:
-        yield "no project's code travels; `ringrift-node workload adopt CHECKOUT` makes a first version"
-    for one in value.projects:
-        yield f"{one.name}, from {one.checkout}"
+        yield "no project code has been uploaded; run `ringrift-node workload adopt CHECKOUT` to upload a first version"
+    for project in value.projects:
+        yield f"{project.name}, from {project.checkout}"
         names = ("version", "commit", "packed", "new jobs", "jobs", "ready on")
-        yield Table(names, [_cells(row) for row in one.versions])
-        for node, why in {node: why for row in one.versions for node, why in row.failed.items()}.items():
-            yield f"{node} cannot run it: {why}"
+        yield Table(names, [_cells(row) for row in project.versions])
+        for node, error in {node: error for row in project.versions for node, error in row.failed.items()}.items():
+            yield f"{node} cannot run this project: {error}"
 
 
 def _cells(row: VersionView) -> tuple[object, ...]:
     version = row.version
     packed = ago(version.packed_at_ms, time.time_ns() // 1_000_000)
-    selected, jobs, nodes = "run it" if row.selected else "", _some(row.jobs, row.running), _some(row.ready)
+    selected, jobs, nodes = "selected" if row.selected else "", _some(row.jobs, row.running), _some(row.ready)
     return version.digest[:12], version.revision(10) or "no git", packed, selected, jobs, nodes
 
 
 def _some(names: Sequence[str], total: int = 0) -> str:
-    """The first names, and how many there are besides."""
+    """Join the first few names, and append the number of omitted names."""
     more = max(total, len(names)) - NAMED
     return ", ".join(names[:NAMED]) + (f" and {more} more" if more > 0 else "")
 
@@ -76,23 +80,27 @@ def use(
     version: Annotated[
         str,
         Argument(
-            help="The beginning of its commit or digest, previous, newest, or a tag or branch here.", names="version"
+            help="A commit or digest prefix, previous, newest, or a Git tag or branch in the current directory.",
+            names="version",
         ),
     ],
-    project: Annotated[str, Option(help="Its project, where there are several.", names="project")] = "",
+    project: Annotated[str, Option(help="The project name, if there are several projects.", names="project")] = "",
 ) -> None:
-    """Have new jobs run another version, such as an older one. Jobs that run stay at theirs."""
+    """Select the code version that new jobs run.
+
+    Use this command to roll back to an older version. Running jobs keep their code version.
+    """
     try:
-        found = call.client.select_version(version, project)
+        selection = call.client.select_version(version, project)
     except NotFound:
         commit = checkout_files.commit_called(Path(), version)
         if not commit or commit.startswith(version):
             raise
-        found = call.client.select_version(commit, project)
-    call.emit(found, _selected_lines)
+        selection = call.client.select_version(commit, project)
+    call.emit(selection, _selected_lines)
 
 
 def _selected_lines(value: Selected) -> Iterable[Printable]:
     yield f"new jobs of {value.project} run version {value.version.title}"
     if value.previous != value.version.digest:
-        yield f"`ringrift-node workload use {value.previous[:12]}` goes back"
+        yield f"to undo this, run `ringrift-node workload use {value.previous[:12]}`"
