@@ -1,8 +1,8 @@
-// The REST API of this node. The token is kept for this tab alone, and goes nowhere but into the header of requests.
+// Client for this node's REST API. The token is stored only for this tab, and is sent only in the Authorization header.
 
-const TOKEN = "ringrift-token";
+const TOKEN_STORAGE_KEY = "ringrift-token";
 
-export class Refusal extends Error {
+export class ApiError extends Error {
   constructor(status, code, detail) {
     super(detail);
     this.status = status;
@@ -11,38 +11,41 @@ export class Refusal extends Error {
 }
 
 export const token = {
-  get: () => sessionStorage.getItem(TOKEN) ?? "",
-  set: (value) => (value ? sessionStorage.setItem(TOKEN, value) : sessionStorage.removeItem(TOKEN)),
+  get: () => sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "",
+  set: (value) => (value ? sessionStorage.setItem(TOKEN_STORAGE_KEY, value) : sessionStorage.removeItem(TOKEN_STORAGE_KEY)),
 };
 
-async function ask(path, options = {}) {
+async function request(path, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
   if (token.get()) headers.authorization = `Bearer ${token.get()}`;
-  const answer = await fetch(path, { ...options, headers, cache: "no-store", signal: options.signal ?? AbortSignal.timeout(15_000) });
-  if (answer.ok) return answer;
-  const problem = await answer.json().catch(() => ({}));
-  throw new Refusal(answer.status, problem.code ?? "", problem.detail ?? `${answer.status} ${answer.statusText}`);
+  const response = await fetch(path, { ...options, headers, cache: "no-store", signal: options.signal ?? AbortSignal.timeout(15_000) });
+  if (response.ok) return response;
+  const problem = await response.json().catch(() => ({}));
+  throw new ApiError(response.status, problem.code ?? "", problem.detail ?? `${response.status} ${response.statusText}`);
 }
 
-export const read = async (path) => (await ask(path)).json();
-export const readText = async (path) => (await ask(path, { headers: { accept: "text/plain" } })).text();
-/** A whole file; a large one may take long. */
-export const readFile = async (path) => (await ask(path, { signal: AbortSignal.timeout(3_600_000) })).blob();
+export const read = async (path) => (await request(path)).json();
+export const readText = async (path) => (await request(path, { headers: { accept: "text/plain" } })).text();
+/** Download a file as a blob. The timeout is one hour because files can be large. */
+export const readFile = async (path) => (await request(path, { signal: AbortSignal.timeout(3_600_000) })).blob();
 export const readLines = async (path) => {
-  const text = await (await ask(path, { headers: { accept: "application/x-ndjson" } })).text();
+  const text = await (await request(path, { headers: { accept: "application/x-ndjson" } })).text();
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 };
 export const post = async (path, body) =>
-  (await ask(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } })).json();
+  (await request(path, { method: "POST", body: JSON.stringify(body), headers: { "content-type": "application/json" } })).json();
 
-/** The path of one thing. The second slash tells a work item called "pending" from the page of that name. */
-export const pathOf = (table, name) => `${table}/${table === "work" ? "/" : ""}${encodeURIComponent(name)}`;
+/**
+ * Return the API path of one record. Work items get a second slash, which distinguishes an item named "pending" from
+ * the `work/pending` route.
+ */
+export const recordPath = (table, name) => `${table}/${table === "work" ? "/" : ""}${encodeURIComponent(name)}`;
 
-/** A name as an address has it; one that people mistyped is taken as it stands. */
-export function nameIn(address) {
+/** Decode a name from a URL. A name with invalid percent-encoding is returned unchanged. */
+export function decodeName(encodedName) {
   try {
-    return decodeURIComponent(address);
+    return decodeURIComponent(encodedName);
   } catch {
-    return address;
+    return encodedName;
   }
 }

@@ -1,40 +1,45 @@
-// The champions of each game config: who followed whom, and by how much the present one is stronger than yesterday's.
+// Derives each game config's sequence of champions, and the Elo gained in the last 24 hours.
 
-import { capital, span, spelled } from "./text.js";
+import { capitalize, formatDuration, spellNumber } from "./text.js";
 
 const DAY_MS = 86_400_000;
 
-/** One config: its champions as they took over, the present one, and what was gained since `before` took over or held. */
-export function course(name, rows, nowMs) {
-  const steps = rows.filter((row) => row.games && row.promoted_at_ms).sort((a, b) => a.promoted_at_ms - b.promoted_at_ms);
-  const champion = steps.findLast((row) => row.status === "champion");
-  const before = steps.findLast((row) => row.promoted_at_ms <= nowMs - DAY_MS) ?? steps[0];
-  const comparable = champion && champion !== before && champion.anchored === before.anchored;
+/**
+ * Summarize a config's champions. `steps` lists them in order of promotion. `gain` is the Elo difference between the
+ * current champion and the champion of 24 hours ago, or the first champion if there was none then.
+ */
+export function championHistory(name, models, nowMs) {
+  const steps = models.filter((model) => model.games && model.promoted_at_ms).sort((a, b) => a.promoted_at_ms - b.promoted_at_ms);
+  const champion = steps.findLast((model) => model.status === "champion");
+  const baseline = steps.findLast((model) => model.promoted_at_ms <= nowMs - DAY_MS) ?? steps[0];
+  const comparable = champion && champion !== baseline && champion.anchored === baseline.anchored;
   return {
     name, steps, champion,
-    gain: comparable ? champion.elo - before.elo : 0,
-    sinceMs: before ? Math.max(before.promoted_at_ms, nowMs - DAY_MS) : nowMs,
+    gain: comparable ? champion.elo - baseline.elo : 0,
+    sinceMs: baseline ? Math.max(baseline.promoted_at_ms, nowMs - DAY_MS) : nowMs,
   };
 }
 
-export const courses = (configs, nowMs) => Object.entries(configs).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true })).map(([name, rows]) => course(name, rows, nowMs));
+export const championHistories = (configs, nowMs) => Object.entries(configs).sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true })).map(([name, models]) => championHistory(name, models, nowMs));
 
-/** "since yesterday", or how long there have been champions at all. */
-export function sinceWhen(found, nowMs) {
-  const longest = Math.max(...found.map((one) => nowMs - one.sinceMs));
-  return longest >= DAY_MS ? "since yesterday" : `in the last ${span(longest)}`;
+/**
+ * Describe the period that the gain covers: "since yesterday", or a shorter period if all champions are more recent.
+ */
+export function describePeriod(histories, nowMs) {
+  const longestMs = Math.max(...histories.map((history) => nowMs - history.sinceMs));
+  return longestMs >= DAY_MS ? "since yesterday" : `in the last ${formatDuration(longestMs)}`;
 }
 
-/** Whether it is getting stronger, as a heading. */
-export function verdict(found, nowMs) {
-  const rated = found.filter((one) => one.champion);
-  if (!found.length) return "No game is being learnt yet";
-  if (!rated.length) return `${found.length === 1 ? found[0].name : `${capital(spelled(found.length))} games`} began; no model is rated yet`;
-  if (rated.every((one) => one.steps.length === 1 && nowMs - one.sinceMs < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has` : `${capital(spelled(rated.length))} games have`} a first model, and no better one yet`;
-  const stronger = rated.filter((one) => one.gain > 0).length;
-  const when = sinceWhen(rated, nowMs);
-  if (rated.length === 1) return `${rated[0].name} ${stronger ? "got" : "did not get"} stronger ${when}`;
-  const all = spelled(rated.length);
-  const who = !stronger ? `None of ${all}` : stronger < rated.length ? `${capital(spelled(stronger))} of ${all}` : all === "two" ? "Both" : `All ${all}`;
-  return `${who} games got stronger ${when}`;
+/** Return a heading that states whether the champions are getting stronger. */
+export function progressHeading(histories, nowMs) {
+  const rated = histories.filter((history) => history.champion);
+  if (!histories.length) return "Training has not started yet";
+  if (!rated.length) return `Training has started for ${histories.length === 1 ? histories[0].name : `${spellNumber(histories.length)} games`}, but no model is rated yet`;
+  if (rated.every((history) => history.steps.length === 1 && nowMs - history.sinceMs < DAY_MS)) return `${rated.length === 1 ? `${rated[0].name} has not improved on its first model` : `${capitalize(spellNumber(rated.length))} games have not improved on their first models`} yet`;
+  const improvedCount = rated.filter((history) => history.gain > 0).length;
+  const period = describePeriod(rated, nowMs);
+  if (rated.length === 1) return `${rated[0].name} ${improvedCount ? "has improved" : "has not improved"} ${period}`;
+  const totalText = spellNumber(rated.length);
+  const subject = !improvedCount ? `None of the ${totalText}` : improvedCount < rated.length ? `${capitalize(spellNumber(improvedCount))} of ${totalText}` : totalText === "two" ? "Both" : `All ${totalText}`;
+  return `${subject} games ${improvedCount > 1 ? "have" : "has"} improved ${period}`;
 }

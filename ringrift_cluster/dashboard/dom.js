@@ -1,12 +1,12 @@
-// Elements from plain values, and the page brought up to date without losing focus or scroll position.
-// What is not an element becomes a text node, so text of users stays text.
+// Creates DOM elements, and updates the document in place without losing the focus or the scroll position. Values that
+// are not elements become text nodes, so user input is never interpreted as HTML.
 
-const SVG = "http://www.w3.org/2000/svg";
+const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 
-function fill(element, properties, children) {
+function populate(element, properties, children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
     if (value === null || value === undefined || value === false) continue;
-    if (name === "key" || name === "own") element[name] = value;
+    if (name === "key" || name === "unmanaged") element[name] = value;
     else if (name.startsWith("on")) element[name] = value;
     else element.setAttribute(name, value === true ? "" : value);
   }
@@ -15,61 +15,63 @@ function fill(element, properties, children) {
 }
 
 /**
- * An HTML element. A property that begins with "on" is a function; one called `key` tells an element from its likes, and
- * one that is its `own` is left as its handlers have made it.
+ * Create an HTML element.
+ *
+ * Properties that start with "on" are event handlers. `key` identifies the element among its siblings across updates.
+ * An `unmanaged` element is not changed by updates, so it keeps the changes that its event handlers made.
  */
-export const h = (tag, properties, ...children) => fill(document.createElement(tag), properties, children);
+export const h = (tag, properties, ...children) => populate(document.createElement(tag), properties, children);
 
-export const svg = (tag, properties, ...children) => fill(document.createElementNS(SVG, tag), properties, children);
+export const svg = (tag, properties, ...children) => populate(document.createElementNS(SVG_NAMESPACE, tag), properties, children);
 
-/** A sentence in which `commands` are set as code. */
-export const prose = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", null, part) : part));
+/** Split a text into DOM children, rendering the parts in backticks as <code> elements. */
+export const withInlineCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("code", null, part) : part));
 
-/** A table: titles, and rows of cells. Columns named in `numbers` are set to the right. */
-export const table = (titles, rows, numbers = []) => {
-  const side = (at) => (numbers.includes(at) ? "number" : null);
+/** Create a table from column titles and rows of cells. `numericColumns` lists the indexes of right-aligned columns. */
+export const table = (titles, rows, numericColumns = []) => {
+  const alignment = (index) => (numericColumns.includes(index) ? "number" : null);
   return h("table", null,
-    h("thead", null, h("tr", null, titles.map((title, at) => h("th", { scope: "col", class: side(at) }, title)))),
-    h("tbody", null, rows.map((cells) => h("tr", null, cells.map((cell, at) => h("td", { class: side(at) }, cell))))));
+    h("thead", null, h("tr", null, titles.map((title, index) => h("th", { scope: "col", class: alignment(index) }, title)))),
+    h("tbody", null, rows.map((cells) => h("tr", null, cells.map((cell, index) => h("td", { class: alignment(index) }, cell))))));
 };
 
-/** Makes the children of `parent` those that are wanted; elements that are alike stay, with their focus. */
-export function show(parent, ...wanted) {
-  const fresh = document.createDocumentFragment();
-  fresh.append(...wanted.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
-  patchChildren(parent, [...fresh.childNodes]);
+/** Update the children of `parent` to match `children`. Matching elements are reused, so they keep the focus. */
+export function render(parent, ...children) {
+  const fragment = document.createDocumentFragment();
+  fragment.append(...children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  patchChildren(parent, [...fragment.childNodes]);
 }
 
-function patchChildren(parent, wanted) {
-  const keyed = new Map([...parent.childNodes].filter((node) => node.key).map((node) => [node.key, node]));
+function patchChildren(parent, children) {
+  const nodesByKey = new Map([...parent.childNodes].filter((node) => node.key).map((node) => [node.key, node]));
   let next = parent.firstChild;
-  for (const fresh of wanted) {
-    const known = fresh.key ? keyed.get(fresh.key) : next?.key ? null : next;
-    if (known && known.nodeName === fresh.nodeName) {
-      if (known === next) next = next.nextSibling;
-      else parent.insertBefore(known, next);
-      patch(known, fresh);
+  for (const replacement of children) {
+    const existing = replacement.key ? nodesByKey.get(replacement.key) : next?.key ? null : next;
+    if (existing && existing.nodeName === replacement.nodeName) {
+      if (existing === next) next = next.nextSibling;
+      else parent.insertBefore(existing, next);
+      patch(existing, replacement);
     } else {
-      parent.insertBefore(fresh, next);
+      parent.insertBefore(replacement, next);
     }
   }
   while (next) {
-    const gone = next;
+    const obsolete = next;
     next = next.nextSibling;
-    gone.remove();
+    obsolete.remove();
   }
 }
 
 const HANDLERS = ["onclick", "onsubmit", "onkeydown", "onpointermove", "onpointerleave"];
 
-function patch(known, fresh) {
-  if (fresh.own) return;
-  if (known.nodeType === Node.TEXT_NODE) {
-    if (known.data !== fresh.data) known.data = fresh.data;
+function patch(existing, replacement) {
+  if (replacement.unmanaged) return;
+  if (existing.nodeType === Node.TEXT_NODE) {
+    if (existing.data !== replacement.data) existing.data = replacement.data;
     return;
   }
-  for (const { name } of [...known.attributes]) if (!fresh.hasAttribute(name)) known.removeAttribute(name);
-  for (const { name, value } of fresh.attributes) if (known.getAttribute(name) !== value) known.setAttribute(name, value);
-  for (const name of HANDLERS) known[name] = fresh[name];
-  patchChildren(known, [...fresh.childNodes]);
+  for (const { name } of [...existing.attributes]) if (!replacement.hasAttribute(name)) existing.removeAttribute(name);
+  for (const { name, value } of replacement.attributes) if (existing.getAttribute(name) !== value) existing.setAttribute(name, value);
+  for (const name of HANDLERS) existing[name] = replacement[name];
+  patchChildren(existing, [...replacement.childNodes]);
 }

@@ -1,28 +1,28 @@
-// A button that brings a file to the reader's machine, from whichever node holds it.
+// A button that downloads a model file, regardless of which node stores it.
 
 import { h } from "./dom.js";
 import { readFile } from "./api.js";
 
-const AGAIN_MS = 1_500;
-const TRIES = 40;
+const RETRY_DELAY_MS = 1_500;
+const MAX_ATTEMPTS = 40;
 
-/** The file of a model; the node that is asked gets it from others when it lacks it, which takes a moment. */
-async function bring(digest) {
-  for (let tried = 1; ; tried += 1) {
+/** Download a model file. If this node has no copy, retry while it fetches one from another node. */
+async function fetchModelFile(digest) {
+  for (let attempt = 1; ; attempt += 1) {
     try {
       return await readFile(`artifacts/${digest}?bring=true`);
     } catch (error) {
-      if (error.status !== 503 || tried === TRIES) throw error;
-      await new Promise((resolve) => { setTimeout(resolve, AGAIN_MS); });
+      if (error.status !== 503 || attempt === MAX_ATTEMPTS) throw error;
+      await new Promise((resolve) => { setTimeout(resolve, RETRY_DELAY_MS); });
     }
   }
 }
 
-export function download(digest, label) {
+export function downloadButton(digest, label) {
   async function start({ currentTarget: button }) {
     button.disabled = true;
     try {
-      const url = URL.createObjectURL(await bring(digest));
+      const url = URL.createObjectURL(await fetchModelFile(digest));
       h("a", { href: url, download: `${digest.slice(0, 12)}.pt` }).click();
       setTimeout(() => URL.revokeObjectURL(url), 60_000);
     } catch (error) {
@@ -30,5 +30,5 @@ export function download(digest, label) {
     }
     button.disabled = false;
   }
-  return h("button", { onclick: start, title: `The file of ${digest.slice(0, 12)}` }, label);
+  return h("button", { onclick: start, title: `Download model ${digest.slice(0, 12)}` }, label);
 }

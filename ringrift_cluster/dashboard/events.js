@@ -1,35 +1,35 @@
-// What happened, newest first.
+// The panel that lists recent events, newest first.
 
 import { h } from "./dom.js";
-import { seen } from "./reads.js";
-import { join, short, span, words } from "./text.js";
+import { store } from "./polling.js";
+import { camelCaseToWords, formatDuration, join, shortenDigests } from "./text.js";
 
-//: the kind of thing that an event is about, by the beginning of its name
-const KINDS = [[/^(Peer|Gpu)/, "node"], [/^Work/, "work"], [/^(Job|Checkpoint)/, "job"], [/^(Model|Promotion|Candidate)/, "model"]];
-const BAD = /Failed|Lost|Died|Rejected|Doubted|Expired|Removed|RolledBack/;
-const GOOD = /Promoted|Elected/;
+// Maps the prefix of an event type to the view or dialog that shows the event's subject.
+const SUBJECT_VIEWS = [[/^(Peer|Gpu)/, "node"], [/^Work/, "work"], [/^(Job|Checkpoint)/, "job"], [/^(Model|Promotion|Candidate)/, "model"]];
+const FAILURE_EVENTS = /Failed|Lost|Died|Rejected|Doubted|Expired|Removed|RolledBack/;
+const SUCCESS_EVENTS = /Promoted|Elected/;
 
-/** A page of details about what an event names, or just its name. */
+/** Return a link to the subject of an event, or the subject's name if it has no view or dialog. */
 function subject({ kind, key }) {
-  const table = KINDS.find(([pattern]) => pattern.test(kind))?.[1];
-  const fits = table === "model" ? /^[0-9a-f]{64}$/.test(key) : table;
-  return fits ? h("a", { href: `#${table}/${encodeURIComponent(key)}` }, short(key)) : short(key);
+  const viewName = SUBJECT_VIEWS.find(([pattern]) => pattern.test(kind))?.[1];
+  const isLinkable = viewName === "model" ? /^[0-9a-f]{64}$/.test(key) : viewName;
+  return isLinkable ? h("a", { href: `#${viewName}/${encodeURIComponent(key)}` }, shortenDigests(key)) : shortenDigests(key);
 }
 
-let all = false;
+let includeRoutine = false;
 
-export function events() {
-  const { status } = seen;
-  const found = all ? seen.events : seen.notable;
+export function eventsPanel() {
+  const { status } = store;
+  const events = includeRoutine ? store.events : store.notable;
   if (!status) return null;
   return [
-    h("h2", { id: "events-title" }, "Events", h("button", { class: "quiet", "aria-pressed": String(all), onclick: () => { all = !all; dispatchEvent(new Event("draw")); } }, "Routine too")),
-    found.length === 0 && h("p", { class: "empty" }, "Nothing of note has happened lately."),
-    h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, found.map((event) =>
+    h("h2", { id: "events-title" }, "Events", h("button", { class: "quiet", "aria-pressed": String(includeRoutine), onclick: () => { includeRoutine = !includeRoutine; dispatchEvent(new Event("draw")); } }, "Include routine events")),
+    events.length === 0 && h("p", { class: "empty" }, "No notable recent events."),
+    h("ol", { class: "events scroll", tabindex: 0, "aria-label": "Events, newest first" }, events.map((event) =>
       h("li", { key: `e${event.seq}` },
-        h("time", null, span(status.clock_ms - event.at_ms)),
-        h("span", { class: BAD.test(event.kind) ? "bad" : GOOD.test(event.kind) ? "good" : null }, words(event.kind)), " ",
+        h("time", null, formatDuration(status.clock_ms - event.at_ms)),
+        h("span", { class: FAILURE_EVENTS.test(event.kind) ? "bad" : SUCCESS_EVENTS.test(event.kind) ? "good" : null }, camelCaseToWords(event.kind)), " ",
         subject(event), " ",
-        h("span", { class: "dim" }, join(Object.entries(event.detail).filter(([, value]) => value).map(([name, value]) => `${name} ${short(value)}`)))))),
+        h("span", { class: "dim" }, join(Object.entries(event.detail).filter(([, value]) => value).map(([name, value]) => `${name} ${shortenDigests(value)}`)))))),
   ];
 }

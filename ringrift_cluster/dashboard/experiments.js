@@ -1,66 +1,66 @@
-// What people have started to find something out: tournaments, tests of two players, searches for parameters.
+// The panel that lists tournaments, A/B tests and parameter searches, and the dialog of an A/B test.
 
 import { h } from "./dom.js";
 import { intervalBar } from "./chart.js";
 import { post, read } from "./api.js";
-import { may, seen } from "./reads.js";
-import { capital, count, join, number, short, signed } from "./text.js";
+import { hasScope, store } from "./polling.js";
+import { capitalize, join, number, pluralize, shortenDigests, signed } from "./text.js";
 
-const state = ({ status }) => h("span", { class: `end verdict ${status}` }, status);
-const row = (key, name, detail, end, ...more) => h("li", { key, class: "test running" }, h("span", null, name, detail && h("span", { class: "dim" }, ` ${detail}`)), end, more);
+const statusLabel = ({ status }) => h("span", { class: `end verdict ${status}` }, status);
+const listItem = (key, name, detail, result, ...extraChildren) => h("li", { key, class: "test running" }, h("span", null, name, detail && h("span", { class: "dim" }, ` ${detail}`)), result, extraChildren);
 
-const tournament = (one) => row(one.tournament_id,
-  h("a", { href: `#tournament/${encodeURIComponent(one.tournament_id)}` }, one.tournament_id),
-  join([one.config, `${one.format} of ${one.players}`]),
-  one.winner ? h("span", { class: "end" }, h("strong", null, short(one.winner.split("@")[0])), " won") : state(one));
+const tournamentItem = (tournament) => listItem(tournament.tournament_id,
+  h("a", { href: `#tournament/${encodeURIComponent(tournament.tournament_id)}` }, tournament.tournament_id),
+  join([tournament.config, `${tournament.format}, ${pluralize(tournament.players, "player")}`]),
+  tournament.winner ? h("span", { class: "end" }, h("strong", null, shortenDigests(tournament.winner.split("@")[0])), " won") : statusLabel(tournament));
 
-const named = (one, player) => one.names[player] ?? short(player);
+const playerName = (abTest, player) => abTest.names[player] ?? shortenDigests(player);
 
-/** Who plays whom in a test of two players, with a page of its own. */
-export const pairOf = (one) => h("a", { href: `#abtest/${encodeURIComponent(one.test_id)}` }, `${named(one, one.a)} against ${named(one, one.b)}`);
+/** Return a link to an A/B test, labeled with its two players. */
+export const abTestLink = (abTest) => h("a", { href: `#abtest/${encodeURIComponent(abTest.test_id)}` }, `${playerName(abTest, abTest.a)} against ${playerName(abTest, abTest.b)}`);
 
-/** What a test of two players says so far. */
-export function compared(one) {
-  if (!one.games) return `no game of ${number(one.target_games)} is over yet`;
-  const ahead = one.elo_low > 0 ? one.a : one.elo_high < 0 ? one.b : "";
-  const who = one.winner ? `${named(one, one.winner)} is stronger` : ahead ? `${named(one, ahead)} is ahead` : "nobody is known to be stronger";
-  return `${who} after ${count(one.games, "game")}: ${named(one, one.a)} has ${signed(one.elo)} Elo, between ${signed(one.elo_low)} and ${signed(one.elo_high)}`;
+/** Describe the current result of an A/B test. */
+export function describeAbTest(abTest) {
+  if (!abTest.games) return `no games have finished yet (${number(abTest.target_games)} planned)`;
+  const leader = abTest.elo_low > 0 ? abTest.a : abTest.elo_high < 0 ? abTest.b : "";
+  const summary = abTest.winner ? `${playerName(abTest, abTest.winner)} is stronger` : leader ? `${playerName(abTest, leader)} is ahead` : "inconclusive";
+  return `${summary} after ${pluralize(abTest.games, "game")}: ${playerName(abTest, abTest.a)} is at ${signed(abTest.elo)} Elo (${signed(abTest.elo_low)} to ${signed(abTest.elo_high)})`;
 }
 
-function abTest(one) {
-  return row(one.test_id, pairOf(one), one.config, state(one),
-    one.games > 0 && [
-      intervalBar(one.elo_low, one.elo, one.elo_high),
-      h("span", { class: "end dim" }, join([`${signed(one.elo)} Elo`, `${number(one.games)} of ${number(one.target_games)} games`])),
+function abTestItem(abTest) {
+  return listItem(abTest.test_id, abTestLink(abTest), abTest.config, statusLabel(abTest),
+    abTest.games > 0 && [
+      intervalBar(abTest.elo_low, abTest.elo, abTest.elo_high),
+      h("span", { class: "end dim" }, join([`${signed(abTest.elo)} Elo`, `${number(abTest.games)} of ${number(abTest.target_games)} games`])),
     ]);
 }
 
-const search = (one) => row(one.search_id, one.search_id, one.best && `best ${Number(one.best.fitness.toPrecision(4))}`, state(one),
-  h("progress", { value: one.generation, max: one.generations, "aria-label": `Generations of ${one.search_id}` }),
-  h("span", { class: "end dim" }, `generation ${number(one.generation)} of ${number(one.generations)}`));
+const searchItem = (search) => listItem(search.search_id, search.search_id, search.best && `best fitness ${Number(search.best.fitness.toPrecision(4))}`, statusLabel(search),
+  h("progress", { value: search.generation, max: search.generations, "aria-label": `Generations of ${search.search_id}` }),
+  h("span", { class: "end dim" }, `generation ${number(search.generation)} of ${number(search.generations)}`));
 
-export function experiments() {
+export function experimentsPanel() {
   const groups = [
-    ["Tournaments", (seen.tournaments?.tournaments ?? []).map(tournament)],
-    ["Two players", (seen.abtests?.tests ?? []).map(abTest)],
-    ["Searches", (seen.searches?.searches ?? []).map(search)],
+    ["Tournaments", (store.tournaments?.tournaments ?? []).map(tournamentItem)],
+    ["A/B tests", (store.abtests?.tests ?? []).map(abTestItem)],
+    ["Parameter searches", (store.searches?.searches ?? []).map(searchItem)],
   ].filter(([, rows]) => rows.length);
   if (!groups.length) return null;
   return [h("h2", { id: "experiments-title" }, "Experiments"), groups.map(([title, rows]) => [h("h3", { key: title }, title), h("ul", { key: `${title}s` }, rows)])];
 }
 
-export async function abTestPage(id, order) {
-  const one = await read(`abtest/status?test_id=${encodeURIComponent(id)}`);
-  const running = one.status === "running";
+export async function abTestDialog(id, actionForm) {
+  const abTest = await read(`abtest/status?test_id=${encodeURIComponent(id)}`);
+  const running = abTest.status === "running";
   return {
-    title: `${one.config}: ${named(one, one.a)} against ${named(one, one.b)}`,
+    title: `${abTest.config}: ${playerName(abTest, abTest.a)} against ${playerName(abTest, abTest.b)}`,
     live: running,
     body: [
-      h("p", { class: "lead" }, `${capital(compared(one))}.`),
-      one.games > 0 && intervalBar(one.elo_low, one.elo, one.elo_high),
-      h("p", { class: "dim" }, join([one.status, `${one.wins_a}–${one.draws}–${one.wins_b}`, `${number(one.games)} of ${one.fixed ? "" : "at most "}${number(one.target_games)} games`, one.verdict])),
-      one.description && h("p", null, one.description),
-      may("submit") && running && order("Cancel", (reason) => post("abtest/cancel", { test_id: id, reason }), { danger: true }),
+      h("p", { class: "lead" }, `${capitalize(describeAbTest(abTest))}.`),
+      abTest.games > 0 && intervalBar(abTest.elo_low, abTest.elo, abTest.elo_high),
+      h("p", { class: "dim" }, join([abTest.status, `${abTest.wins_a}–${abTest.draws}–${abTest.wins_b}`, `${number(abTest.games)} of ${abTest.fixed ? "" : "at most "}${number(abTest.target_games)} games`, abTest.verdict])),
+      abTest.description && h("p", null, abTest.description),
+      hasScope("submit") && running && actionForm("Cancel", (reason) => post("abtest/cancel", { test_id: id, reason }), { danger: true }),
     ],
   };
 }

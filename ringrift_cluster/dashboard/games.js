@@ -1,107 +1,108 @@
-// Games that were played, to step through: the address names the config, a file of games and the number of one in it.
+// The Games view, which replays recorded games. Its URL is #games/CONFIG/FILE/NUMBER, where NUMBER selects a game in
+// the file.
 
 import { h } from "./dom.js";
-import { board, pieceOf } from "./boards.js";
+import { board, pieceIcon } from "./boards.js";
 import { sparkline } from "./chart.js";
-import { gameOf, isGame } from "./families.js";
-import { ordered } from "./game_order.js";
-import { recent, seen, wallOf } from "./reads.js";
-import { capital, count, join, moment, number } from "./text.js";
+import { isGame, parentGame } from "./branch_groups.js";
+import { sortedGames } from "./game_sorting.js";
+import { readCached, store, toLocalTime } from "./polling.js";
+import { capitalize, formatTime, join, number, pluralize } from "./text.js";
 
-const FILES = 12;
-/** The positions of the game on the page, and which one is shown. */
-let shown = { game: null, at: 0 };
+const MAX_FILES = 12;
+/** The game that is displayed, and the index of the current position. */
+let replay = { game: null, positionIndex: 0 };
 
-const addressOf = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
+const gameAddress = (...parts) => `#games/${parts.map(encodeURIComponent).join("/")}`;
 
-function go(to) {
-  const last = (shown.game?.positions.length ?? 1) - 1;
-  shown.at = Math.min(Math.max(to, 0), last);
+function goToPosition(to) {
+  const last = (replay.game?.positions.length ?? 1) - 1;
+  replay.positionIndex = Math.min(Math.max(to, 0), last);
   dispatchEvent(new Event("draw"));
 }
 
-const KEYS = { ArrowLeft: () => shown.at - 1, ArrowRight: () => shown.at + 1, Home: () => 0, End: () => Infinity };
+const KEYS = { ArrowLeft: () => replay.positionIndex - 1, ArrowRight: () => replay.positionIndex + 1, Home: () => 0, End: () => Infinity };
 
 addEventListener("keydown", (event) => {
-  const to = KEYS[event.key];
-  const elsewhere = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
-  if (!to || elsewhere || !shown.game || !document.getElementById("games")) return;
+  const getTarget = KEYS[event.key];
+  const shouldIgnore = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
+  if (!getTarget || shouldIgnore || !replay.game || !document.getElementById("games")) return;
   event.preventDefault();
-  go(to());
+  goToPosition(getTarget());
 });
 
-/** What each player scores or is expected to, with what they are called. */
-export const expected = (value, called = (player) => `player ${player}`) => (value ?? []).map((score, at) =>
-  h("li", null, pieceOf(at + 1), `${called(at + 1)} `, h("progress", { value: score, max: 1, "aria-label": called(at + 1) }), ` ${Math.round(100 * score)} %`));
+/** Render each player's final or expected score. `playerLabel` returns the name to display for a player number. */
+export const scoreBars = (value, playerLabel = (player) => `player ${player}`) => (value ?? []).map((score, index) =>
+  h("li", null, pieceIcon(index + 1), `${playerLabel(index + 1)} `, h("progress", { value: score, max: 1, "aria-label": playerLabel(index + 1) }), ` ${Math.round(100 * score)} %`));
 
-function position({ positions, result }) {
-  const now = positions[shown.at];
-  const moves = positions.length - 1;
-  const over = shown.at === moves;
-  const says = over ? capital(result || "the game is over") : `${now.player ? `Player ${now.player}` : "Somebody"} plays ${now.text || "in the dashed cell"}`;
-  const step = (title, label, to) => h("button", { "aria-label": label, onclick: () => go(to) }, title);
-  const course = positions.map(({ value }) => value?.[0] ?? null);
+function boardSection({ positions, result }) {
+  const position = positions[replay.positionIndex];
+  const moveCount = positions.length - 1;
+  const isFinal = replay.positionIndex === moveCount;
+  const statusText = isFinal ? capitalize(result || "the game is over") : `${position.player ? `Player ${position.player}` : "A player"} plays ${position.text || "in the dashed cell"}`;
+  const stepButton = (title, label, to) => h("button", { "aria-label": label, onclick: () => goToPosition(to) }, title);
+  const scores = positions.map(({ value }) => value?.[0] ?? null);
   return h("section", null,
-    h("p", { class: "turn", role: "status" }, !over && now.player ? pieceOf(now.player) : null, says),
-    board(now, positions[shown.at - 1], over ? `The board at the end` : `The board before move ${shown.at + 1}`),
+    h("p", { class: "turn", role: "status" }, !isFinal && position.player ? pieceIcon(position.player) : null, statusText),
+    board(position, positions[replay.positionIndex - 1], isFinal ? "The final position" : `The board before move ${replay.positionIndex + 1}`),
     h("p", { class: "steps-of-game" },
-      step("⇤", "To the first position", 0), step("←", "One move back", shown.at - 1),
-      h("span", null, over ? `the end, after ${count(moves, "move")}` : `move ${number(shown.at + 1)} of ${number(moves)}`),
-      step("→", "One move on", shown.at + 1), step("⇥", "To the end", Infinity)),
-    now.value && h("ul", { class: "expected", "aria-label": over ? "Result" : "Expected score" }, expected(now.value)),
-    course.filter((value) => value !== null).length > 2 && [h("h3", null, "What player 1 expected, move by move"), sparkline(course, "What player 1 expected")],
-    h("p", { class: "dim" }, "Arrow keys step through the game. Dashed: the move; shaded: how much the program believed in a cell."));
+      stepButton("⇤", "First position", 0), stepButton("←", "Previous move", replay.positionIndex - 1),
+      h("span", null, isFinal ? `final position, after ${pluralize(moveCount, "move")}` : `move ${number(replay.positionIndex + 1)} of ${number(moveCount)}`),
+      stepButton("→", "Next move", replay.positionIndex + 1), stepButton("⇥", "Final position", Infinity)),
+    position.value && h("ul", { class: "expected", "aria-label": isFinal ? "Result" : "Expected score" }, scoreBars(position.value)),
+    scores.filter((value) => value !== null).length > 2 && [h("h3", null, "Expected score of player 1 by move"), sparkline(scores, "Expected score of player 1")],
+    h("p", { class: "dim" }, "Use the arrow keys to step through the game. A dashed outline marks the move played, and shading shows the move probabilities."));
 }
 
-function list(config, files, chosen, value) {
-  const games = files.find(({ file }) => file === chosen)?.games ?? 0;
-  const other = (title, to) => h("a", { class: "button", href: addressOf(config, chosen, to) }, title);
+function gameList(config, files, selectedFile, gameNumber) {
+  const gameCount = files.find(({ file }) => file === selectedFile)?.games ?? 0;
+  const gameLink = (title, to) => h("a", { class: "button", href: gameAddress(config, selectedFile, to) }, title);
   return h("section", null,
-    h("p", { class: "choices" }, value > 1 && other("Game before", value - 1), (!games || value < games) && other("Next game", value + 1),
-      h("span", { class: "dim" }, `game ${number(value)}${games ? ` of ${number(games)}` : ""} in its file`)),
-    ordered(chosen, games, (which) => addressOf(config, chosen, which)),
-    h("h2", null, "Newest games"),
-    h("ul", { class: "next" }, files.map((one) => h("li", { key: one.file },
-      h("a", { href: addressOf(config, one.file, 1), "aria-current": one.file === chosen ? "true" : null }, one.model ? `${one.model} played ${count(one.games, "game")}` : one.games ? count(one.games, "game") : "games"),
-      h("span", { class: "dim" }, moment(wallOf(one.created_at_ms)))))),
+    h("p", { class: "choices" }, gameNumber > 1 && gameLink("Previous game", gameNumber - 1), (!gameCount || gameNumber < gameCount) && gameLink("Next game", gameNumber + 1),
+      h("span", { class: "dim" }, `game ${number(gameNumber)}${gameCount ? ` of ${number(gameCount)}` : ""} in this file`)),
+    sortedGames(selectedFile, gameCount, (otherNumber) => gameAddress(config, selectedFile, otherNumber)),
+    h("h2", null, "Latest games"),
+    h("ul", { class: "next" }, files.map((gameFile) => h("li", { key: gameFile.file },
+      h("a", { href: gameAddress(config, gameFile.file, 1), "aria-current": gameFile.file === selectedFile ? "true" : null }, gameFile.model ? `${gameFile.model} played ${pluralize(gameFile.games, "game")}` : gameFile.games ? pluralize(gameFile.games, "game") : "games"),
+      h("span", { class: "dim" }, formatTime(toLocalTime(gameFile.created_at_ms)))))),
     h("p", { class: "more" }, h("a", { class: "button", href: `#play/${encodeURIComponent(config)}` }, "Play against the champion")));
 }
 
 export const games = {
   title: "Games",
-  wants: () => [],
+  sources: () => [],
   async load(name) {
-    const [asked, file, value] = name.split("/");
-    const configs = Object.keys(seen.status.totals).filter((one) => isGame(one, seen.status.branches)).sort();
-    const config = asked || configs.find((one) => seen.status.totals[one].games) || configs[0];
+    const [requestedConfig, file, requestedNumber] = name.split("/");
+    const configs = Object.keys(store.status.totals).filter((key) => isGame(key, store.status.branches)).sort();
+    const config = requestedConfig || configs.find((key) => store.status.totals[key].games) || configs[0];
     if (!config) return { configs };
-    const { files } = await recent(`games?config=${encodeURIComponent(config)}&limit=${FILES}`, 20);
-    // Who looks at the newest game keeps it, whatever comes meanwhile.
-    const same = !file && shown.name === name && shown.game;
-    const chosen = same ? shown.game.file : file || files[0]?.file;
-    if (!chosen) return { configs, config };
-    const which = same ? shown.game.number : Number(value) || 1;
+    const { files } = await readCached(`games?config=${encodeURIComponent(config)}&limit=${MAX_FILES}`, 20);
+    // Keep the displayed game when newer games arrive, even if the URL selects no specific file.
+    const keepCurrentGame = !file && replay.name === name && replay.game;
+    const selectedFile = keepCurrentGame ? replay.game.file : file || files[0]?.file;
+    if (!selectedFile) return { configs, config };
+    const gameNumber = keepCurrentGame ? replay.game.number : Number(requestedNumber) || 1;
     try {
-      const game = await recent(`games/${chosen}?number=${which}`, 3600);
-      if (shown.game !== game) shown = { name, game, at: same ? shown.at : 0 };
+      const game = await readCached(`games/${selectedFile}?number=${gameNumber}`, 3600);
+      if (replay.game !== game) replay = { name, game, positionIndex: keepCurrentGame ? replay.positionIndex : 0 };
       return { configs, config, files, game };
     } catch (error) {
       if (!error.status) throw error;
-      shown = { game: null, at: 0 };
-      return { configs, config, files, chosen, which, error };
+      replay = { game: null, positionIndex: 0 };
+      return { configs, config, files, selectedFile, gameNumber, error };
     }
   },
-  draw(name, { configs, config, files, game, chosen, which, error }) {
-    const file = files?.find((one) => one.file === (game?.file ?? chosen));
-    const title = game ? `${capital(game.result || "a game")} ${game.result ? "in" : "of"} ${count(game.positions.length - 1, "move")}` : error?.code === "saturated" ? "The game is being read…" : "No game to show";
+  draw(name, { configs, config, files, game, selectedFile, gameNumber, error }) {
+    const file = files?.find((entry) => entry.file === (game?.file ?? selectedFile));
+    const title = game ? `${capitalize(game.result || "a game")} ${game.result ? "in" : "of"} ${pluralize(game.positions.length - 1, "move")}` : error?.code === "saturated" ? "Loading the game…" : "No game to show";
     return [
-      h("header", { class: "answer" }, h("h1", null, title),
-        h("p", { class: "choices" }, configs.map((one) => h("a", { class: "button", href: addressOf(one), "aria-current": one === gameOf(config ?? "", seen.status.branches) ? "page" : null }, one)))),
-      h("p", { class: "dim" }, join([config, file?.model && `played by ${file.model}`, file && moment(wallOf(file.created_at_ms))])),
-      !files && h("p", null, config ? `No file of games of ${config} is kept.` : "Nothing has been played yet."),
+      h("header", { class: "view-header" }, h("h1", null, title),
+        h("p", { class: "choices" }, configs.map((key) => h("a", { class: "button", href: gameAddress(key), "aria-current": key === parentGame(config ?? "", store.status.branches) ? "page" : null }, key)))),
+      h("p", { class: "dim" }, join([config, file?.model && `played by ${file.model}`, file && formatTime(toLocalTime(file.created_at_ms))])),
+      !files && h("p", null, config ? `No game files are stored for ${config}.` : "No games have been played yet."),
       files && h("div", { class: "two game" },
-        game ? position(game) : h("p", { class: error.code === "saturated" ? "dim" : "bad" }, error.message),
-        list(config, files, game?.file ?? chosen, game?.number ?? which)),
+        game ? boardSection(game) : h("p", { class: error.code === "saturated" ? "dim" : "bad" }, error.message),
+        gameList(config, files, game?.file ?? selectedFile, game?.number ?? gameNumber)),
     ];
   },
 };

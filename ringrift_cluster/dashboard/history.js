@@ -1,25 +1,25 @@
-// A figure over the last hours or days, as this cluster's voters have kept it.
+// The dialog that charts one metric over the last hours or days, from the history that the voters record.
 
 import { h } from "./dom.js";
-import { chart, kept } from "./chart.js";
+import { chart, historyPoints } from "./chart.js";
 import { read } from "./api.js";
-import { titleOf } from "./queue.js";
+import { metricTitle } from "./queue.js";
 
 const RANGES = [["1 h", 3_600, 60], ["6 h", 21_600, 120], ["24 h", 86_400, 600], ["7 days", 604_800, 3_600]];
-let chosen = 2;
+let selectedRange = 2;
 
-export async function history(name) {
-  const [, length, step] = RANGES[chosen];
-  const found = await read(`metrics/history?series=${encodeURIComponent(name)}&from=-${length}&step=${step}`);
-  const title = titleOf(name);
-  const lines = Object.entries(found.series).map(([series, values], kind) => ({ name: titleOf(series), kind, points: kept(values, found.from, found.step) }));
-  const wide = Math.min(document.documentElement.clientWidth - 66, 820);
+export async function historyDialog(name) {
+  const [, durationS, step] = RANGES[selectedRange];
+  const history = await read(`metrics/history?series=${encodeURIComponent(name)}&from=-${durationS}&step=${step}`);
+  const title = metricTitle(name);
+  const lines = Object.entries(history.series).map(([series, values], kind) => ({ name: metricTitle(series), kind, points: historyPoints(values, history.from, history.step) }));
+  const width = Math.min(document.documentElement.clientWidth - 66, 820);
   return {
     title,
     body: [
-      h("p", { class: "choices", role: "group", "aria-label": "Time shown" }, RANGES.map(([label], at) =>
-        h("button", { "aria-pressed": String(at === chosen), onclick: () => { chosen = at; dispatchEvent(new Event("hashchange")); } }, label))),
-      chart(lines, { label: `${title} over time`, from: Date.now() - length * 1000, to: Date.now(), width: wide, low: 0, empty: "nothing was noted in that time" }),
+      h("p", { class: "choices", role: "group", "aria-label": "Time range" }, RANGES.map(([label], index) =>
+        h("button", { "aria-pressed": String(index === selectedRange), onclick: () => { selectedRange = index; dispatchEvent(new Event("hashchange")); } }, label))),
+      chart(lines, { label: `${title} over time`, from: Date.now() - durationS * 1000, to: Date.now(), width, low: 0, empty: "No data in this time range" }),
     ],
   };
 }

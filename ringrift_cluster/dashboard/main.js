@@ -1,38 +1,41 @@
-// Reads the cluster every few seconds while somebody looks, and brings the view that the address names up to date.
+// Entry point. Polls the cluster every few seconds while the tab is visible, and renders the view that the URL selects.
 
-import { nameIn } from "./api.js";
-import { h, show } from "./dom.js";
-import { TICK_MS, look, seen } from "./reads.js";
+import { decodeName } from "./api.js";
+import { h, render } from "./dom.js";
+import { POLL_INTERVAL_MS, poll, store } from "./polling.js";
 import { branches } from "./branches.js";
 import { config } from "./config.js";
 import { games } from "./games.js";
 import { machines } from "./machines.js";
 import { model } from "./model.js";
-import { needs } from "./needs.js";
+import { collectAlerts } from "./alerts.js";
 import { node } from "./node.js";
 import { play } from "./play.js";
 import { queue } from "./queue.js";
-import { standstill } from "./standstill.js";
+import { outageBanner } from "./outage_banner.js";
 import { strength } from "./strength.js";
-import { open } from "./detail.js";
-import { count, number } from "./text.js";
+import { openDialog } from "./dialog.js";
+import { number, pluralize } from "./text.js";
 
 /**
- * Views by the word of their address. Those with a title are in the navigation, in this order; the others show one thing,
- * which the address names, and stand `below` one of these. `wants` names what the view reads, `asksAbout` the machines of
- * which it tells why they idle, `load` asks for what is of this view alone, and `draw` makes it of all that.
+ * The views, keyed by the first segment of the URL fragment.
+ *
+ * Views with a `title` appear in the navigation bar, in this order. The other views show one object, which the URL
+ * identifies, and highlight their `parentView` in the navigation bar. `sources` returns the shared data sources to
+ * poll, `idleNodesToExplain` returns the nodes whose idle reason is fetched, `load` fetches data that only this view
+ * uses, and `draw` renders the view.
  */
 const VIEWS = { strength, branches, games, machines, queue, config, model, node, play };
 const THEMES = [undefined, "light", "dark"];
-const THEME = "ringrift-theme";
-const place = (id) => document.getElementById(id);
-let view = { word: "strength", name: "", address: "#strength" };
-let loaded = {};
+const THEME_STORAGE_KEY = "ringrift-theme";
+const byId = (id) => document.getElementById(id);
+let view = { viewName: "strength", name: "", address: "#strength" };
+let viewData = {};
 
 function setTheme(theme) {
   if (theme) document.documentElement.dataset.theme = theme;
   else delete document.documentElement.dataset.theme;
-  localStorage.setItem(THEME, theme ?? "");
+  localStorage.setItem(THEME_STORAGE_KEY, theme ?? "");
 }
 
 const nextTheme = () => {
@@ -40,89 +43,91 @@ const nextTheme = () => {
   draw();
 };
 
-/** Take the view of the address; a detail, which is a dialog, leaves the one below it. */
-function find() {
-  const [, word, name = ""] = /^#?([^/]*)(?:\/(.*))?$/s.exec(location.hash || "#strength");
-  if (!Object.hasOwn(VIEWS, word) || view.address === location.hash) return false;
-  view = { word, name: nameIn(name), address: location.hash || "#strength" };
+/**
+ * Select the view from the URL, and return whether it changed. A dialog's URL keeps the current view behind the dialog.
+ */
+function selectView() {
+  const [, viewName, name = ""] = /^#?([^/]*)(?:\/(.*))?$/s.exec(location.hash || "#strength");
+  if (!Object.hasOwn(VIEWS, viewName) || view.address === location.hash) return false;
+  view = { viewName, name: decodeName(name), address: location.hash || "#strength" };
   return true;
 }
 
-async function load() {
-  const { word, name, address } = view;
+async function loadViewData() {
+  const { viewName, name, address } = view;
   try {
-    loaded = { address, found: await VIEWS[word].load?.(name) };
+    viewData = { address, data: await VIEWS[viewName].load?.(name) };
   } catch (error) {
-    if (loaded.address !== address || error.status) loaded = { address, error };
+    if (viewData.address !== address || error.status) viewData = { address, error };
   }
 }
 
-function content() {
-  const { word, name, address } = view;
-  if (!seen.status || (VIEWS[word].load && loaded.address !== address)) return h("h1", null, "Asking this node…");
-  return loaded.error && VIEWS[word].load ? [h("h1", null, name), h("p", { class: "bad" }, loaded.error.message)] : VIEWS[word].draw(name, loaded.found);
+function viewContent() {
+  const { viewName, name, address } = view;
+  if (!store.status || (VIEWS[viewName].load && viewData.address !== address)) return h("h1", null, "Loading…");
+  return viewData.error && VIEWS[viewName].load ? [h("h1", null, name), h("p", { class: "bad" }, viewData.error.message)] : VIEWS[viewName].draw(name, viewData.data);
 }
 
-/** On a phone it stands far below the charts. */
-const showNeeds = () => setTimeout(() => place("needs")?.scrollIntoView({ block: "center" }), 50);
+/** Scroll to the alerts, which are far below the charts on a phone. */
+const scrollToAlerts = () => setTimeout(() => byId("needs")?.scrollIntoView({ block: "center" }), 50);
 
-function controls(found) {
+function controls(alerts) {
   return [
-    found.length > 0 && h("a", { key: "needs", class: "needed", href: "#strength", onclick: showNeeds }, `${count(found.length, "thing needs", "things need")} you`),
-    seen.rights?.name && h("a", { key: "token", href: "#token", title: "The token that this page sends" }, `${seen.rights.name} (${seen.rights.scope})`),
-    h("button", { key: "theme", onclick: nextTheme, title: "Light, dark, or as the system has it" }, `Theme: ${document.documentElement.dataset.theme ?? "auto"}`),
+    alerts.length > 0 && h("a", { key: "needs", class: "alert-count", href: "#strength", onclick: scrollToAlerts }, pluralize(alerts.length, "alert")),
+    store.rights?.name && h("a", { key: "token", href: "#token", title: "Change the API token" }, `${store.rights.name} (${store.rights.scope})`),
+    h("button", { key: "theme", onclick: nextTheme, title: "Switch between the light, dark and system themes" }, `Theme: ${document.documentElement.dataset.theme ?? "auto"}`),
   ];
 }
 
-function foot({ cluster_id: cluster, node_id: node, role, version, term, applied, leader_id: leader }) {
-  return [`cluster ${cluster} · node ${node} (${role}) · release ${version} · ${leader ? `${leader} leads` : "nobody leads"} · term ${term} · entry ${number(applied)} · `, h("a", { href: "openapi.json" }, "HTTP API")];
+function footer({ cluster_id: cluster, node_id: node, role, version, term, applied, leader_id: leader }) {
+  return [`cluster ${cluster} · node ${node} (${role}) · release ${version} · ${leader ? `leader ${leader}` : "no leader"} · term ${term} · applied index ${number(applied)} · `, h("a", { href: "openapi.json" }, "HTTP API")];
 }
 
 function draw() {
-  const found = needs();
-  const stands = standstill();
-  show(place("views"), Object.entries(VIEWS).filter(([, { title }]) => title).map(([word, { title }]) =>
-    h("a", { href: `#${word}`, "aria-current": [view.word, VIEWS[view.word].below].includes(word) ? "page" : null }, title)));
-  show(place("controls"), controls(found));
-  show(place("standstill"), stands);
-  show(place("main"), h("div", { key: view.address, id: view.word, class: "view" }, content()));
-  show(place("foot"), seen.status && foot(seen.status));
-  document.body.classList.toggle("old", Boolean(stands));
-  document.title = `${stands ? "✕ " : found.length ? `(${found.length}) ` : ""}${seen.status ? `${seen.status.node_id} · ` : ""}ringrift-cluster`;
+  const alerts = collectAlerts();
+  const banner = outageBanner();
+  render(byId("views"), Object.entries(VIEWS).filter(([, { title }]) => title).map(([viewName, { title }]) =>
+    h("a", { href: `#${viewName}`, "aria-current": [view.viewName, VIEWS[view.viewName].parentView].includes(viewName) ? "page" : null }, title)));
+  render(byId("controls"), controls(alerts));
+  render(byId("standstill"), banner);
+  render(byId("main"), h("div", { key: view.address, id: view.viewName, class: "view" }, viewContent()));
+  render(byId("foot"), store.status && footer(store.status));
+  document.body.classList.toggle("stale", Boolean(banner));
+  document.title = `${banner ? "✕ " : alerts.length ? `(${alerts.length}) ` : ""}${store.status ? `${store.status.node_id} · ` : ""}ringrift-cluster`;
 }
 
-let timer = 0;
-let busy = false;
+let pollTimer = 0;
+let isPolling = false;
 
-async function turn() {
-  clearTimeout(timer);
-  if (document.hidden || busy) return;
-  busy = true;
-  const { wants, asksAbout } = VIEWS[view.word];
-  await look(wants(), asksAbout);
-  if (!seen.trouble) await load();
-  busy = false;
-  if (seen.trouble?.status === 401 && location.hash !== "#token" && !place("detail").open) location.hash = "#token";
+async function pollAndDraw() {
+  clearTimeout(pollTimer);
+  if (document.hidden || isPolling) return;
+  isPolling = true;
+  const { sources, idleNodesToExplain } = VIEWS[view.viewName];
+  await poll(sources(), idleNodesToExplain);
+  if (!store.error) await loadViewData();
+  isPolling = false;
+  if (store.error?.status === 401 && location.hash !== "#token" && !byId("detail").open) location.hash = "#token";
   draw();
-  // Without a good token there is no use in asking again before there is another one.
-  if (seen.trouble?.status === 401) return;
-  // Fifty pages that were opened together do not ask together for ever.
-  timer = setTimeout(turn, TICK_MS * (0.9 + 0.2 * Math.random()));
+  // Stop polling until the user enters another token.
+  if (store.error?.status === 401) return;
+  // Add jitter so that tabs that were opened together do not keep polling at the same time.
+  pollTimer = setTimeout(pollAndDraw, POLL_INTERVAL_MS * (0.9 + 0.2 * Math.random()));
 }
 
-setTheme(localStorage.getItem(THEME) || undefined);
-find();
+setTheme(localStorage.getItem(THEME_STORAGE_KEY) || undefined);
+selectView();
 draw();
-document.addEventListener("visibilitychange", turn);
-addEventListener("look", turn);
+document.addEventListener("visibilitychange", pollAndDraw);
+addEventListener("poll", pollAndDraw);
 addEventListener("draw", draw);
 addEventListener("resize", draw);
 addEventListener("hashchange", () => {
-  if (!find()) return;
+  if (!selectView()) return;
   draw();
   scrollTo(0, 0);
-  place("main").focus({ preventScroll: true });
-  turn();
+  byId("main").focus({ preventScroll: true });
+  pollAndDraw();
 });
 addEventListener("closed", () => history.replaceState(null, "", view.address));
-turn().then(open);
+pollAndDraw().then(openDialog);

@@ -1,182 +1,187 @@
-// A game against a model, which the address names after its config. Nodes keep nothing of it: the moves are here alone.
+// The view in which the user plays against a model, at #play/CONFIG/MODEL. The game's state exists only in the browser.
 
 import { h } from "./dom.js";
 import { post } from "./api.js";
-import { board, pieceOf, spots } from "./boards.js";
-import { courses } from "./champions.js";
+import { board, cellCenters, pieceIcon } from "./boards.js";
+import { championHistories } from "./champions.js";
 import { sparkline } from "./chart.js";
-import { isGame } from "./families.js";
-import { expected } from "./games.js";
-import { may, seen } from "./reads.js";
-import { capital, count, join, number } from "./text.js";
+import { isGame } from "./branch_groups.js";
+import { scoreBars } from "./games.js";
+import { hasScope, store } from "./polling.js";
+import { capitalize, join, number, pluralize } from "./text.js";
 
-const AGAIN_MS = 1_000;
-const SHOWN_OPPONENTS = 8;
+const RETRY_DELAY_MS = 1_000;
+const MAX_OPPONENTS = 8;
 
 /**
- * The game on the page: which player the person is, the names of the moves, the position before each of them and the last
- * one; the cells that are picked for the next move, and the one where the keyboard is.
+ * Create the state of a new game.
+ *
+ * `player` is the user's player number. `moves` holds the move names, and `turns` the position before each move and the
+ * current position. `picked` lists the cells selected so far for the next move, and `cursor` is the cell that the
+ * keyboard has selected.
  */
-const fresh = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", asked: null, name: "", result: "", trouble: "" });
-let game = fresh(null, 1);
-let hints = false;
+const newGame = (address, player) => ({ address, player, moves: [], turns: [], picked: [], cursor: "", pendingMoves: null, name: "", result: "", error: "" });
+let game = newGame(null, 1);
+let showHints = false;
 
 const redraw = () => dispatchEvent(new Event("draw"));
-const now = () => game.turns.at(-1);
-const isMine = () => Boolean(now()?.moves) && !game.asked && now().player === game.player;
-const addressOf = (...parts) => `#play/${parts.map(encodeURIComponent).join("/")}`;
-const nameOf = ([row, column]) => `${row} ${column}`;
+const currentTurn = () => game.turns.at(-1);
+const isUsersTurn = () => Boolean(currentTurn()?.moves) && !game.pendingMoves && currentTurn().player === game.player;
+const playAddress = (...parts) => `#play/${parts.map(encodeURIComponent).join("/")}`;
+const cellKey = ([row, column]) => `${row} ${column}`;
 
-/** Have the model answer the moves; a game that was left meanwhile stays as it is. */
-async function ask(moves) {
-  const mine = game;
-  const [config, model = "champion"] = mine.address.split("/");
-  Object.assign(mine, { asked: moves, picked: [], cursor: "", trouble: "" });
+/** Send the moves so far and apply the model's reply. Stop retrying if the user has started another game. */
+async function requestReply(moves) {
+  const requestedGame = game;
+  const [config, model = "champion"] = requestedGame.address.split("/");
+  Object.assign(requestedGame, { pendingMoves: moves, picked: [], cursor: "", error: "" });
   redraw();
-  while (game === mine) {
+  while (game === requestedGame) {
     try {
-      const answer = await post("games/play", { config, model, player: mine.player, moves });
-      Object.assign(mine, { moves: answer.moves, turns: [...mine.turns.slice(0, moves.length), ...answer.positions], name: answer.name, result: answer.result, asked: null });
+      const response = await post("games/play", { config, model, player: requestedGame.player, moves });
+      Object.assign(requestedGame, { moves: response.moves, turns: [...requestedGame.turns.slice(0, moves.length), ...response.positions], name: response.name, result: response.result, pendingMoves: null });
     } catch (error) {
       if (error.code === "saturated") {
-        await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+        await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
         continue;
       }
-      Object.assign(mine, { asked: null, trouble: error.message });
+      Object.assign(requestedGame, { pendingMoves: null, error: error.message });
     }
     break;
   }
-  if (game === mine) redraw();
+  if (game === requestedGame) redraw();
 }
 
-function begin(address, player) {
-  game = fresh(address, player);
-  ask([]);
+function startGame(address, player) {
+  game = newGame(address, player);
+  requestReply([]);
 }
 
-function takeBack() {
-  const at = game.turns.findLastIndex((turn, place) => place < game.moves.length && turn.player === game.player);
-  if (at < 0 || game.asked) return;
-  Object.assign(game, { moves: game.moves.slice(0, at), turns: game.turns.slice(0, at + 1), picked: [], result: "", trouble: "" });
+function undo() {
+  const index = game.turns.findLastIndex((turn, turnIndex) => turnIndex < game.moves.length && turn.player === game.player);
+  if (index < 0 || game.pendingMoves) return;
+  Object.assign(game, { moves: game.moves.slice(0, index), turns: game.turns.slice(0, index + 1), picked: [], result: "", error: "" });
   redraw();
 }
 
-/** The possible moves that begin with the cells that are picked. */
-const candidates = () => (isMine() ? Object.entries(now().moves).filter(([, cells]) => game.picked.every((name, at) => cells[at] && nameOf(cells[at]) === name)) : []);
+/** Return the legal moves that start with the cells selected so far. */
+const candidateMoves = () => (isUsersTurn() ? Object.entries(currentTurn().moves).filter(([, cells]) => game.picked.every((name, index) => cells[index] && cellKey(cells[index]) === name)) : []);
 
-/** The cells that may be picked next, with what they mean. */
-function targets() {
-  const found = new Map();
-  for (const [move, cells] of now()?.grid === "text" ? [] : candidates()) {
+/** Return the cells that can be selected next, each with its label. */
+function selectableCells() {
+  const labels = new Map();
+  for (const [move, cells] of currentTurn()?.grid === "text" ? [] : candidateMoves()) {
     const next = cells[game.picked.length];
-    if (next) found.set(nameOf(next), found.has(nameOf(next)) ? `row ${next[0] + 1}, column ${next[1] + 1}` : move);
+    if (next) labels.set(cellKey(next), labels.has(cellKey(next)) ? `row ${next[0] + 1}, column ${next[1] + 1}` : move);
   }
-  return found;
+  return labels;
 }
 
-/** The cell where the keyboard is: the one that was chosen, as long as it may be picked. */
-function cursor() {
-  const names = [...targets().keys()];
+/**
+ * Return the cell under the keyboard cursor. If that cell is not selectable, return the middle selectable cell instead.
+ */
+function cursorCell() {
+  const names = [...selectableCells().keys()];
   return names.includes(game.cursor) ? game.cursor : names[Math.floor(names.length / 2)];
 }
 
-/** Moves that no further cell tells apart: they have buttons. */
-const named = () => candidates().filter(([, cells]) => now().grid === "text" || cells.length === game.picked.length).map(([move]) => move);
+/** Return the moves that cannot be chosen by selecting another cell. These moves are offered as buttons. */
+const buttonMoves = () => candidateMoves().filter(([, cells]) => currentTurn().grid === "text" || cells.length === game.picked.length).map(([move]) => move);
 
-const put = (move) => ask([...game.moves, move]);
+const playMove = (move) => requestReply([...game.moves, move]);
 
-function choose(name) {
+function selectCell(name) {
   game.picked = [...game.picked, name];
-  const [only, ...others] = candidates();
-  if (!others.length && only[1].length === game.picked.length) return put(only[0]);
+  const [firstMove, ...others] = candidateMoves();
+  if (!others.length && firstMove[1].length === game.picked.length) return playMove(firstMove[0]);
   return redraw();
 }
 
-/** The nearest column or row of cells in a direction, and in it the nearest cell. */
-function step(across, down) {
-  const cells = spots(now(), [...targets().keys()]);
-  const [x, y] = cells.get(cursor()) ?? [0, 0];
-  const [next] = [...cells].map(([name, [left, top]]) => ({ name, ahead: (left - x) * across + (top - y) * down, aside: Math.abs((left - x) * down) + Math.abs((top - y) * across) }))
+/** Move the keyboard cursor to the closest selectable cell in the next row or column in the given direction. */
+function moveCursor(dx, dy) {
+  const cells = cellCenters(currentTurn(), [...selectableCells().keys()]);
+  const [x, y] = cells.get(cursorCell()) ?? [0, 0];
+  const [next] = [...cells].map(([name, [left, top]]) => ({ name, ahead: (left - x) * dx + (top - y) * dy, aside: Math.abs((left - x) * dy) + Math.abs((top - y) * dx) }))
     .filter(({ ahead }) => ahead > 1).sort((a, b) => a.ahead - b.ahead || a.aside - b.aside);
   game.cursor = next?.name ?? game.cursor;
   redraw();
 }
 
 const KEYS = {
-  ArrowLeft: () => step(-1, 0), ArrowRight: () => step(1, 0), ArrowUp: () => step(0, -1), ArrowDown: () => step(0, 1),
-  Enter: () => choose(cursor()), Escape: () => { game.picked = []; redraw(); }, Backspace: takeBack,
+  ArrowLeft: () => moveCursor(-1, 0), ArrowRight: () => moveCursor(1, 0), ArrowUp: () => moveCursor(0, -1), ArrowDown: () => moveCursor(0, 1),
+  Enter: () => selectCell(cursorCell()), Escape: () => { game.picked = []; redraw(); }, Backspace: undo,
 };
 
 addEventListener("keydown", (event) => {
-  const elsewhere = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
-  if (elsewhere || !Object.hasOwn(KEYS, event.key) || !document.getElementById("play")) return;
-  if (event.key === "Enter" && (event.target.closest("a, button, input") || !cursor())) return;
+  const shouldIgnore = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || document.querySelector("dialog[open]");
+  if (shouldIgnore || !Object.hasOwn(KEYS, event.key) || !document.getElementById("play")) return;
+  if (event.key === "Enter" && (event.target.closest("a, button, input") || !cursorCell())) return;
   event.preventDefault();
   KEYS[event.key]();
 });
 
-const called = (player) => (player === game.player ? "you" : game.name || "the model");
+const playerLabel = (player) => (player === game.player ? "you" : game.name || "the model");
 
 function heading() {
-  if (game.trouble && !now()) return "Nobody plays here";
-  if (!now()) return "The model gets ready…";
-  if (game.asked) return `${game.name} thinks…`;
+  if (game.error && !currentTurn()) return "The game could not be started";
+  if (!currentTurn()) return "Loading the model…";
+  if (game.pendingMoves) return `${game.name} is thinking…`;
   if (!game.result) return "Your move";
-  const best = Math.max(...(now().value ?? [0]));
-  const winners = (now().value ?? []).flatMap((score, at) => (score === best ? [at + 1] : []));
-  return winners.length === 1 ? (winners[0] === game.player ? "You won" : `${game.name} won`) : capital(game.result);
+  const best = Math.max(...(currentTurn().value ?? [0]));
+  const winners = (currentTurn().value ?? []).flatMap((score, index) => (score === best ? [index + 1] : []));
+  return winners.length === 1 ? (winners[0] === game.player ? "You won" : `${game.name} won`) : capitalize(game.result);
 }
 
-/** The champions of the config, the strongest first. */
-function opponents(config) {
-  const [found] = courses({ [config]: seen.champions?.configs[config] ?? [] }, seen.status.clock_ms);
-  const rows = found.steps.toSorted((a, b) => b.elo - a.elo).slice(0, SHOWN_OPPONENTS);
-  return rows.length > 1 && [h("h2", null, "Easier or harder"),
-    h("ul", { class: "next" }, rows.map((row) => h("li", { key: row.model },
-      h("a", { href: addressOf(config, `g${row.generation}`), "aria-current": game.name === `g${row.generation}` ? "true" : null }, `g${row.generation}`),
-      h("span", { class: "dim" }, `${number(row.elo)} Elo`))))];
+/** List the config's current and former champions, strongest first. */
+function opponentList(config) {
+  const [history] = championHistories({ [config]: store.champions?.configs[config] ?? [] }, store.status.clock_ms);
+  const champions = history.steps.toSorted((a, b) => b.elo - a.elo).slice(0, MAX_OPPONENTS);
+  return champions.length > 1 && [h("h2", null, "Choose an opponent"),
+    h("ul", { class: "next" }, champions.map((model) => h("li", { key: model.model },
+      h("a", { href: playAddress(config, `g${model.generation}`), "aria-current": game.name === `g${model.generation}` ? "true" : null }, `g${model.generation}`),
+      h("span", { class: "dim" }, `${number(model.elo)} Elo`))))];
 }
 
-function table() {
-  const turn = now();
-  const last = game.moves.at(-1);
-  const before = last && { move: game.turns.at(-2).moves[last] };
-  const cells = targets();
-  const shown = { ...turn, policy: hints && isMine() ? turn.policy : [], move: game.picked.map((name) => name.split(" ").map(Number)) };
-  const own = game.turns.map(({ value }) => value?.[game.player - 1] ?? null);
-  const players = turn.value?.length || 2;
-  const round = game.turns.slice(0, -1).slice(-players + 1).filter(({ player }) => player !== game.player);
+function boardSection() {
+  const turn = currentTurn();
+  const lastMove = game.moves.at(-1);
+  const previous = lastMove && { move: game.turns.at(-2).moves[lastMove] };
+  const cells = selectableCells();
+  const position = { ...turn, policy: showHints && isUsersTurn() ? turn.policy : [], move: game.picked.map((name) => name.split(" ").map(Number)) };
+  const userScores = game.turns.map(({ value }) => value?.[game.player - 1] ?? null);
+  const playerCount = turn.value?.length || 2;
+  const opponentTurns = game.turns.slice(0, -1).slice(-playerCount + 1).filter(({ player }) => player !== game.player);
   return h("section", null,
-    h("p", { class: "turn", role: "status" }, game.trouble ? h("span", { class: "bad" }, game.trouble)
-      : [pieceOf(game.player), join(["You", round.length > 0 && round.map(({ player, text, choice }) => `player ${player} played ${text || choice}`).join(", "), cursor() && `Enter plays ${cells.get(cursor())}`])]),
-    board(shown, before, `The board after ${count(game.moves.length, "move")}`, isMine() ? { cells, cursor: cursor(), choose } : null),
-    named().length > 0 && h("p", { class: "choices", role: "group", "aria-label": "Moves" }, named().map((move) => h("button", { key: move, onclick: () => put(move) }, move))),
+    h("p", { class: "turn", role: "status" }, game.error ? h("span", { class: "bad" }, game.error)
+      : [pieceIcon(game.player), join(["You", opponentTurns.length > 0 && opponentTurns.map(({ player, text, choice }) => `player ${player} played ${text || choice}`).join(", "), cursorCell() && `Enter plays ${cells.get(cursorCell())}`])]),
+    board(position, previous, `The board after ${pluralize(game.moves.length, "move")}`, isUsersTurn() ? { cells, cursor: cursorCell(), choose: selectCell } : null),
+    buttonMoves().length > 0 && h("p", { class: "choices", role: "group", "aria-label": "Moves" }, buttonMoves().map((move) => h("button", { key: move, onclick: () => playMove(move) }, move))),
     h("p", { class: "choices" },
-      h("button", { onclick: takeBack, disabled: !game.moves.length || Boolean(game.asked) }, "Take back"),
-      h("button", { "aria-pressed": String(hints), onclick: () => { hints = !hints; redraw(); } }, "Show what it would play"),
-      Array.from({ length: players }, (_, at) => h("button", { key: `as ${at}`, onclick: () => begin(game.address, at + 1) }, at ? `New game as player ${at + 1}` : "New game, you begin"))),
-    turn.value && h("ul", { class: "expected", "aria-label": game.result ? "Result" : "Expected score" }, expected(turn.value, (player) => (players > 2 && player !== game.player ? `player ${player}` : called(player)))),
-    own.filter((value) => value !== null).length > 2 && [h("h3", null, "Your chances, move by move"), sparkline(own, "Your chances")],
-    h("p", { class: "dim" }, "Click on a marked cell, or choose it with the arrow keys and press Enter. Backspace takes a move back."));
+      h("button", { onclick: undo, disabled: !game.moves.length || Boolean(game.pendingMoves) }, "Undo"),
+      h("button", { "aria-pressed": String(showHints), onclick: () => { showHints = !showHints; redraw(); } }, "Show hints"),
+      Array.from({ length: playerCount }, (_, index) => h("button", { key: `as ${index}`, onclick: () => startGame(game.address, index + 1) }, index ? `New game as player ${index + 1}` : "New game, you move first"))),
+    turn.value && h("ul", { class: "expected", "aria-label": game.result ? "Result" : "Expected score" }, scoreBars(turn.value, (player) => (playerCount > 2 && player !== game.player ? `player ${player}` : playerLabel(player)))),
+    userScores.filter((value) => value !== null).length > 2 && [h("h3", null, "Your expected score by move"), sparkline(userScores, "Your expected score")],
+    h("p", { class: "dim" }, "Click a highlighted cell, or select it with the arrow keys and press Enter. Press Backspace to undo a move."));
 }
 
 export const play = {
-  below: "games",
-  wants: () => ["champions"],
+  parentView: "games",
+  sources: () => ["champions"],
   load(name) {
-    const config = name || Object.keys(seen.status.totals).filter((one) => isGame(one, seen.status.branches)).sort()[0];
-    if (game.address !== config && config && may("submit")) begin(config, 1);
+    const config = name || Object.keys(store.status.totals).filter((key) => isGame(key, store.status.branches)).sort()[0];
+    if (game.address !== config && config && hasScope("submit")) startGame(config, 1);
   },
   draw(name) {
     const [config] = (name || game.address || "").split("/");
-    const others = config && opponents(config);
-    const kept = h("p", { class: "more" }, h("a", { href: `#games/${encodeURIComponent(config)}` }, `Look at games of ${config}`));
-    if (!may("submit")) return [h("h1", null, "Playing takes a token that may submit work"), h("p", null, "Looking at games takes none of that."), kept];
+    const opponents = config && opponentList(config);
+    const gamesLink = h("p", { class: "more" }, h("a", { href: `#games/${encodeURIComponent(config)}` }, `View games of ${config}`));
+    if (!hasScope("submit")) return [h("h1", null, "Playing requires a token with the submit scope"), h("p", null, "You can still view recorded games with your current token."), gamesLink];
     return [
-      h("header", { class: "answer" }, h("h1", { "aria-live": "polite" }, heading())),
+      h("header", { class: "view-header" }, h("h1", { "aria-live": "polite" }, heading())),
       h("p", { class: "dim" }, join([config, game.name && `against ${game.name}`])),
-      h("div", { class: "two game" }, now() ? table() : h("p", { class: game.trouble ? "bad" : "dim" }, game.trouble || "Its program begins on a machine that takes work."),
-        h("section", null, others, kept)),
+      h("div", { class: "two game" }, currentTurn() ? boardSection() : h("p", { class: game.error ? "bad" : "dim" }, game.error || "The game engine is starting on a node that accepts jobs."),
+        h("section", null, opponents, gamesLink)),
     ];
   },
 };

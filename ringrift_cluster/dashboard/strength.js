@@ -1,143 +1,143 @@
-// The first page: is it getting stronger, what needs somebody, which machines work, what does it cost, what is tested.
+// The Strength view, which is the home page: champion ratings, alerts, utilization, cost and running gating matches.
 
-import { h, prose, table } from "./dom.js";
-import { chart, namedChart, testBar } from "./chart.js";
-import { courses, sinceWhen, verdict } from "./champions.js";
-import { besideIt, branchesAddress, byGame, isGame } from "./families.js";
-import { inWords, players } from "./gauntlets.js";
-import { idleMachines, room } from "./machines.js";
-import { needList, needs } from "./needs.js";
-import { seen, wallOf } from "./reads.js";
-import { capital, count, join, money, number, short, signed, span, spelled } from "./text.js";
+import { h, table, withInlineCode } from "./dom.js";
+import { chart, chartWithLegend, sprtBar } from "./chart.js";
+import { championHistories, describePeriod, progressHeading } from "./champions.js";
+import { branchesAddress, branchesLink, groupByGame, isGame } from "./branch_groups.js";
+import { describeMatch, matchPlayers } from "./gauntlets.js";
+import { clusterUsage, idleNodes } from "./machines.js";
+import { alertList, collectAlerts } from "./alerts.js";
+import { store, toLocalTime } from "./polling.js";
+import { capitalize, formatDuration, formatMoney, number, pluralize, shortenDigests, signed, spellNumber } from "./text.js";
 
 const DAY_MS = 86_400_000;
 const RANGES = [["1 day", DAY_MS], ["7 days", 7 * DAY_MS], ["all", Infinity]];
-//: more games than that get a small chart each
-const MOST_LINES = 6;
-const SHOWN_IDLE = 3;
-let range = 1;
+// With more games than this, each game gets its own small chart.
+const MAX_LINES = 6;
+const MAX_IDLE_NODES = 3;
+let selectedRange = 1;
 
-const choose = (at) => () => { range = at; dispatchEvent(new Event("draw")); };
+const selectRange = (index) => () => { selectedRange = index; dispatchEvent(new Event("draw")); };
 
-/** One config's champions as a line: it steps where another took over. */
-export function championLine(one, kind) {
-  const points = one.steps.map((row) => ({
-    x: wallOf(row.promoted_at_ms), y: row.elo, error: 2 * row.stderr, said: `${number(row.elo)} ± ${number(2 * row.stderr)} (g${row.generation})`,
+/** Build the chart line of one config's champion ratings, with a step at each promotion. */
+export function championLine(history, kind) {
+  const points = history.steps.map((model) => ({
+    x: toLocalTime(model.promoted_at_ms), y: model.elo, error: 2 * model.stderr, tooltip: `${number(model.elo)} ± ${number(2 * model.stderr)} (g${model.generation})`,
   }));
-  const gain = one.gain ? `${signed(one.gain)} ${sinceWhen([one], seen.status.clock_ms)}` : "no new champion since yesterday";
+  const gain = history.gain ? `${signed(history.gain)} ${describePeriod([history], store.status.clock_ms)}` : "no new champion since yesterday";
   return {
-    name: one.name, kind, points, stepped: true, href: `#config/${encodeURIComponent(one.name)}`,
-    now: one.champion ? `${number(one.champion.elo)} ± ${number(2 * one.champion.stderr)}` : "",
-    note: one.champion ? (one.steps.length > 1 ? gain : "first model") : "no rated model",
+    name: history.name, kind, points, stepped: true, href: `#config/${encodeURIComponent(history.name)}`,
+    now: history.champion ? `${number(history.champion.elo)} ± ${number(2 * history.champion.stderr)}` : "",
+    note: history.champion ? (history.steps.length > 1 ? gain : "first model") : "no rated model",
   };
 }
 
-/** When the first value comes, from what the stages of the loop wait for. */
-function firstValue() {
-  const stages = (seen.pipeline?.configs ?? []).filter(({ config }) => isGame(config, seen.status.branches)).flatMap(({ config, stages: all }) =>
-    all.filter((one) => one.stage === "evaluation" || one.stage === "training").map((one) => `${config} ${one.stage}: ${one.state}`));
-  return stages.length ? h("p", { class: "dim" }, prose(short(stages.slice(0, 4).join(". ")))) : null;
+/** Show the state of the training and evaluation stages, which explains why there is no rating yet. */
+function pipelineProgress() {
+  const stages = (store.pipeline?.configs ?? []).filter(({ config }) => isGame(config, store.status.branches)).flatMap(({ config, stages: configStages }) =>
+    configStages.filter((stage) => stage.stage === "evaluation" || stage.stage === "training").map((stage) => `${config} ${stage.stage}: ${stage.state}`));
+  return stages.length ? h("p", { class: "dim" }, withInlineCode(shortenDigests(stages.slice(0, 4).join(". ")))) : null;
 }
 
-/** All lines in one chart, or one each when there are many. */
+/** Draw all lines in one chart, or one small chart per line if there are more than MAX_LINES. */
 export function strengthChart(lines, label) {
   const now = Date.now();
-  const first = Math.min(now - 60_000, ...lines.flatMap((line) => line.points.slice(0, 1).map((point) => point.x)));
-  const from = Math.max(first, now - RANGES[range][1]);
-  const wide = Math.min(document.documentElement.clientWidth - 40, 1200);
-  const shared = { from, to: now, unit: "Elo", label };
-  if (lines.length <= MOST_LINES) {
-    return namedChart(lines, { ...shared, width: wide, height: Math.max(wide < 500 ? 240 : 320, 34 * lines.length + 60), empty: "the first rating comes with the first test" });
+  const earliestMs = Math.min(now - 60_000, ...lines.flatMap((line) => line.points.slice(0, 1).map((point) => point.x)));
+  const from = Math.max(earliestMs, now - RANGES[selectedRange][1]);
+  const width = Math.min(document.documentElement.clientWidth - 40, 1200);
+  const commonOptions = { from, to: now, unit: "Elo", label };
+  if (lines.length <= MAX_LINES) {
+    return chartWithLegend(lines, { ...commonOptions, width, height: Math.max(width < 500 ? 240 : 320, 34 * lines.length + 60), empty: "Ratings appear after the first evaluation" });
   }
   const values = lines.flatMap((line) => line.points.flatMap((point) => [point.y - point.error, point.y + point.error]));
-  const across = Math.max(Math.floor(wide / 300), 1);
+  const columns = Math.max(Math.floor(width / 300), 1);
   return h("div", { class: "small-charts" }, lines.map((line) => h("section", { key: line.name },
     h("h3", null, h("a", { href: line.href }, line.name), ` ${line.now} `, h("small", null, line.note)),
-    chart([line], { ...shared, width: Math.floor((wide - 20 * (across - 1)) / across), height: 150, low: Math.min(...values), high: Math.max(...values), empty: "no rated model" }))));
+    chart([line], { ...commonOptions, width: Math.floor((width - 20 * (columns - 1)) / columns), height: 150, low: Math.min(...values), high: Math.max(...values), empty: "No rated model" }))));
 }
 
-/** Buttons that choose the time that charts show. */
-export const ranges = () => h("p", { class: "choices", role: "group", "aria-label": "Time shown" }, RANGES.map(([title], at) =>
-  h("button", { "aria-pressed": String(at === range), onclick: choose(at) }, title)));
+/** Render the buttons that select the time range of the charts. */
+export const rangeButtons = () => h("p", { class: "choices", role: "group", "aria-label": "Time range" }, RANGES.map(([title], index) =>
+  h("button", { "aria-pressed": String(index === selectedRange), onclick: selectRange(index) }, title)));
 
-/** Which games are also learnt in other ways. */
-function besides(known) {
-  const found = known.map((one) => besideIt(one.name, seen.status.branches, one.name)).filter(Boolean);
-  if (found.length > MOST_LINES) return h("p", { class: "dim" }, h("a", { href: "#branches" }, `${number(found.length)} games have branches`));
-  return found.length > 0 && h("p", { class: "dim" }, found.map((link, at) => [at > 0 && " · ", link]));
+/** Render links to the experiment branches of each game that has any. */
+function branchLinks(histories) {
+  const links = histories.map((history) => branchesLink(history.name, store.status.branches, history.name)).filter(Boolean);
+  if (links.length > MAX_LINES) return h("p", { class: "dim" }, h("a", { href: "#branches" }, `${number(links.length)} games have branches`));
+  return links.length > 0 && h("p", { class: "dim" }, links.map((link, index) => [index > 0 && " · ", link]));
 }
 
-function machinesAtWork() {
-  const { busy, all, silent, unit } = room();
-  if (!all) return [h("h2", null, "No machine takes work"), h("p", { class: "dim" }, "Add one: ", h("code", null, "ringrift-node fleet install NAME=USER@HOST"))];
-  const idle = idleMachines();
-  const shown = idle.slice(0, SHOWN_IDLE);
+function utilizationPanel() {
+  const { busy, total, unreachable, unit } = clusterUsage();
+  if (!total) return [h("h2", null, "No nodes accept jobs"), h("p", { class: "dim" }, "To add a node, run ", h("code", null, "ringrift-node fleet install NAME=USER@HOST"))];
+  const idle = idleNodes();
+  const listedNodes = idle.slice(0, MAX_IDLE_NODES);
   return [
-    h("h2", null, `${number(busy)} of ${count(all, unit)} ${busy === 1 || all === 1 ? "works" : "work"}`),
-    h("progress", { value: busy, max: all, "aria-label": `${unit}s at work` }),
-    silent > 0 && h("p", { class: "dim" }, `${number(silent)} of them on silent machines`),
-    h("ul", { class: "needs" }, [...Map.groupBy(shown, ({ why }) => why)].map(([why, same]) => h("li", { key: why },
-      same.map(({ name }, at) => [at > 0 && ", ", h("a", { href: `#node/${encodeURIComponent(name)}` }, h("strong", null, name))]),
-      " ", prose(short(same.length > 1 ? why.replace(/^is /, "are ").replace(/^has /, "have ") : why))))),
-    idle.length > shown.length && h("p", null, h("a", { href: "#machines" }, `${count(idle.length - shown.length, "more machine has", "more machines have")} room`)),
+    h("h2", null, `${number(busy)} of ${pluralize(total, unit)} in use`),
+    h("progress", { value: busy, max: total, "aria-label": `${unit}s in use` }),
+    unreachable > 0 && h("p", { class: "dim" }, `${pluralize(unreachable, unit)} on unreachable nodes`),
+    h("ul", { class: "needs" }, [...Map.groupBy(listedNodes, ({ why }) => why)].map(([why, nodes]) => h("li", { key: why },
+      nodes.map(({ name }, index) => [index > 0 && ", ", h("a", { href: `#node/${encodeURIComponent(name)}` }, h("strong", null, name))]),
+      " ", withInlineCode(shortenDigests(nodes.length > 1 ? why.replace(/^is /, "are ").replace(/^has /, "have ") : why))))),
+    idle.length > listedNodes.length && h("p", null, h("a", { href: "#machines" }, `${pluralize(idle.length - listedNodes.length, "more node has", "more nodes have")} unused capacity`)),
   ];
 }
 
-function cost() {
-  const { costs } = seen;
+function costPanel() {
+  const { costs } = store;
   if (!costs) return null;
-  const byConfig = byGame(costs.rows, seen.status.branches).map(({ game, branches, rows }) => {
+  const byConfig = groupByGame(costs.rows, store.status.branches).map(({ game, branches, rows }) => {
     const sum = (field) => rows.reduce((total, row) => total + row.cost[field], 0);
-    const name = branches ? h("a", { href: branchesAddress(game) }, `branches of ${game}`) : game || "others";
+    const name = branches ? h("a", { href: branchesAddress(game) }, `branches of ${game}`) : game || "other work";
     return { name, elo: branches ? undefined : costs.elo[game], cents: sum("cent_ms") / 3_600_000, time: sum("machine_ms"), priced: sum("unpriced_ms") < sum("machine_ms") };
   });
   const { total, hours } = costs;
-  const priced = total.unpriced_ms < total.machine_ms;
-  const gained = byConfig.some((row) => row.elo);
-  const when = hours >= 24 ? "24 hours" : `${number(hours)} hours`;
+  const hasPrices = total.unpriced_ms < total.machine_ms;
+  const hasEloChanges = byConfig.some((row) => row.elo);
+  const period = hours >= 24 ? "24 hours" : pluralize(hours, "hour");
   return [
-    h("h2", null, priced ? `${money(total.cent_ms / 3_600_000)} in the last ${when}` : `${span(total.machine_ms)} of machine time in ${when}`),
-    table(["", "time", ...(priced ? ["cost"] : []), ...(gained ? ["Elo"] : []), ...(gained && priced ? ["a point"] : [])], byConfig.slice(0, 8).map((row) => [
-      row.name, span(row.time), ...(priced ? [row.priced ? money(row.cents) : "–"] : []), ...(gained ? [row.elo ? signed(row.elo) : "–"] : []),
-      ...(gained && priced ? [row.cents && row.elo > 0 ? money(row.cents / row.elo) : "–"] : []),
+    h("h2", null, hasPrices ? `Cost in the last ${period}: ${formatMoney(total.cent_ms / 3_600_000)}` : `Machine time in the last ${period}: ${formatDuration(total.machine_ms)}`),
+    table(["", "Time", ...(hasPrices ? ["Cost"] : []), ...(hasEloChanges ? ["Elo"] : []), ...(hasEloChanges && hasPrices ? ["Cost per Elo"] : [])], byConfig.slice(0, 8).map((row) => [
+      row.name, formatDuration(row.time), ...(hasPrices ? [row.priced ? formatMoney(row.cents) : "–"] : []), ...(hasEloChanges ? [row.elo ? signed(row.elo) : "–"] : []),
+      ...(hasEloChanges && hasPrices ? [row.cents && row.elo > 0 ? formatMoney(row.cents / row.elo) : "–"] : []),
     ]), [1, 2, 3, 4]),
-    total.unpriced_ms > 0 && h("p", { class: "dim" }, priced ? `${span(total.unpriced_ms)} of it on machines without a price. ` : "No machine has a price. ",
-      h("code", null, "ringrift-node settings change machine/NAME cents=N"), " sets what an hour costs."),
+    total.unpriced_ms > 0 && h("p", { class: "dim" }, hasPrices ? `The cost excludes ${formatDuration(total.unpriced_ms)} on machines without a price. ` : "No machine has a price. ", "To set an hourly price, run ",
+      h("code", null, "ringrift-node settings change machine/NAME cents=N")),
   ];
 }
 
-function tests() {
-  const rows = seen.tests?.gauntlets ?? [];
+function gatingPanel() {
+  const matches = store.tests?.gauntlets ?? [];
   return [
-    h("h2", null, rows.length ? `${capital(spelled(rows.length))} ${rows.length === 1 ? "test is" : "tests are"} being played` : "No test is being played"),
-    h("ul", { class: "running-tests" }, rows.map((row) => {
-      const reading = seen.tests.readings[row.spec.gauntlet];
-      return h("li", { key: row.spec.gauntlet }, h("p", null, players(row, seen.tests.names)), testBar(reading), h("p", { class: "dim" }, inWords(row, reading)));
+    h("h2", null, matches.length ? `${capitalize(spellNumber(matches.length))} gating ${matches.length === 1 ? "match is" : "matches are"} running` : "No gating matches are running"),
+    h("ul", { class: "running-tests" }, matches.map((match) => {
+      const reading = store.tests.readings[match.spec.gauntlet];
+      return h("li", { key: match.spec.gauntlet }, h("p", null, matchPlayers(match, store.tests.names)), sprtBar(reading), h("p", { class: "dim" }, describeMatch(match, reading)));
     })),
   ];
 }
 
 export const strength = {
   title: "Strength",
-  wants: () => ["champions", "jobs", "tests", "costs", ...(seen.champions && !Object.values(seen.champions.configs).flat().length ? ["pipeline"] : [])],
-  asksAbout: () => idleMachines().filter((one) => one.asked).slice(0, SHOWN_IDLE).map((one) => one.name),
+  sources: () => ["champions", "jobs", "tests", "costs", ...(store.champions && !Object.values(store.champions.configs).flat().length ? ["pipeline"] : [])],
+  idleNodesToExplain: () => idleNodes().filter((node) => node.schedulable).slice(0, MAX_IDLE_NODES).map((node) => node.name),
   draw() {
-    const { status, champions } = seen;
-    if (!champions) return h("h1", null, "Asking this node…");
-    const known = courses(champions.configs, status.clock_ms).filter((one) => isGame(one.name, status.branches) && (one.steps.length || status.totals[one.name]));
-    const found = needs();
-    const lines = known.map(championLine);
+    const { status, champions } = store;
+    if (!champions) return h("h1", null, "Loading…");
+    const histories = championHistories(champions.configs, status.clock_ms).filter((history) => isGame(history.name, status.branches) && (history.steps.length || status.totals[history.name]));
+    const alerts = collectAlerts();
+    const lines = histories.map(championLine);
     return [
-      h("header", { class: "answer" }, h("h1", null, verdict(known, status.clock_ms)), ranges()),
-      h("p", { class: "dim" }, "Each game's champion; a step is a promotion, the band its 95 % interval."),
-      besides(known),
-      strengthChart(lines, verdict(known, status.clock_ms)),
-      !lines.some((line) => line.points.length) && firstValue(),
+      h("header", { class: "view-header" }, h("h1", null, progressHeading(histories, status.clock_ms)), rangeButtons()),
+      h("p", { class: "dim" }, "Elo rating of each game's champion. Each step is a promotion, and the band is the 95 % confidence interval."),
+      branchLinks(histories),
+      strengthChart(lines, progressHeading(histories, status.clock_ms)),
+      !lines.some((line) => line.points.length) && pipelineProgress(),
       h("div", { class: "three" },
-        h("section", { id: "needs" }, h("h2", null, found.length ? `${capital(spelled(found.length))} ${found.length === 1 ? "thing needs" : "things need"} you` : "Nothing needs you"), needList(found)),
-        h("section", { id: "at-work" }, machinesAtWork()),
-        h("section", { id: "cost" }, cost())),
-      h("section", { id: "tests" }, tests()),
+        h("section", { id: "needs" }, h("h2", null, alerts.length ? pluralize(alerts.length, "alert") : "No alerts"), alertList(alerts)),
+        h("section", { id: "at-work" }, utilizationPanel()),
+        h("section", { id: "cost" }, costPanel())),
+      h("section", { id: "tests" }, gatingPanel()),
     ];
   },
 };

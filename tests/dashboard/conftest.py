@@ -1,4 +1,4 @@
-"""One headless Chromium for all tests of the page."""
+"""Fixtures that share one headless Chromium among all dashboard tests."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from selenium.webdriver.chrome.service import Service
 from tests.dashboard.page import Page
 from tests.ringrift_cluster.api.conftest import newest, orders, replica, services  # noqa: F401 - fixtures
 
-#: the first one has no window to draw and takes half of the time
+#: In order of preference. The headless shell draws no window and is twice as fast.
 BROWSERS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
 CHROMIUM = next(filter(None, map(shutil.which, BROWSERS)), None)
 DRIVER = shutil.which("chromedriver")
-#: a name that its owner has bound to this machine
+#: A third-party host name that resolves to this machine, as in DNS rebinding.
 REBOUND = "rebound.example"
 FLAGS = (
     *("--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--window-size=1400,1000"),
     *("--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update"),
     "--disable-sync",
-    # No other name resolves, so the browser cannot report to its maker whatever its build enables.
+    # No other host name resolves, so the browser cannot send telemetry regardless of how it was built.
     f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.*, EXCLUDE localhost",
 )
 
@@ -40,29 +40,28 @@ def new_browser() -> Iterator[webdriver.Chrome]:
         options.add_argument(flag)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
     # With the driver's path given, Selenium does not start Selenium Manager, which sends usage statistics.
-    made = webdriver.Chrome(options=options, service=Service(DRIVER))
+    driver = webdriver.Chrome(options=options, service=Service(DRIVER))
     try:
-        yield made
+        yield driver
     finally:
-        with suppress(WebDriverException):  # its answer: the browser is gone
-            # Debian's browser is behind a shell, and the driver would end the shell alone.
-            made.execute_cdp_cmd("Browser.close", {})
-        made.quit()
+        with suppress(WebDriverException):  # The command fails because the browser has exited.
+            # Debian starts the browser through a shell script, and the driver would terminate only that shell.
+            driver.execute_cdp_cmd("Browser.close", {})
+        driver.quit()
 
 
 @pytest.fixture(scope="package")
 def browser() -> Iterator[webdriver.Chrome]:
-    """It ends with the tests of the page: an idle one would take time from all tests that come after."""
+    """Run a browser only for the dashboard tests, because an idle browser would slow down later tests."""
     if CHROMIUM is None or DRIVER is None:
         pytest.skip("no browser is installed: apt-get install chromium-headless-shell chromium-driver")
-    with new_browser() as made:
-        yield made
+    with new_browser() as driver:
+        yield driver
 
 
 @pytest.fixture
 def page(browser: webdriver.Chrome) -> Iterator[Page]:
-    """The browser on an empty page, without a token of an earlier test."""
-    made = Page(browser)
-    yield made
+    """Provide the browser on a blank page, without a token from an earlier test."""
+    yield Page(browser)
     browser.get("about:blank")
     browser.get_log("browser")

@@ -15,7 +15,7 @@ from tests.support.cluster import eventually
 
 T = TypeVar("T")
 DIALOG = "dialog[open]"
-#: Longer than the page caches any response that a test waits for.
+#: Longer than the dashboard's cache lifetime for any response that a test waits for.
 CACHE_MS = 61_000
 
 
@@ -51,7 +51,9 @@ class Page:
 
     def wait(self, text: str, selector: str = "body") -> str:
         """Wait until the element contains the text, and return its whole text."""
-        return self.until(lambda: shown if text in (shown := self.text(selector)) else None, f"{text!r} in {selector}")
+        return self.until(
+            lambda: content if text in (content := self.text(selector)) else None, f"{text!r} in {selector}"
+        )
 
     def wait_for(self, selector: str) -> str:
         """Wait until a matching element exists, and return its text."""
@@ -66,10 +68,10 @@ class Page:
         """Like `wait`, but advance the page's clock and poll the node instead of waiting for the page's timer."""
 
         def refreshed() -> str | None:
-            if text in (shown := self.text(selector)):
-                return shown
+            if text in (content := self.text(selector)):
+                return content
             script = "const now = Date.now, ms = arguments[0]; Date.now = () => now() + ms"
-            self.run(f"{script}; dispatchEvent(new Event('look'))", CACHE_MS)
+            self.run(f"{script}; dispatchEvent(new Event('poll'))", CACHE_MS)
             return None
 
         return self.until(refreshed, f"{text!r} in {selector}")
@@ -113,5 +115,5 @@ class Page:
 
 
 def numbers(text: str) -> list[float]:
-    """Extract the numbers that stand alone in a text; the digits in names such as `gpu-1` do not count."""
+    """Extract the standalone numbers from a text, ignoring digits in names such as `gpu-1`."""
     return [float(match.replace(",", "")) for match in re.findall(r"(?<![\w.,-])\d[\d,]*(?:\.\d+)?(?!\w)", text)]

@@ -1,4 +1,4 @@
-"""Branches on the page: what they have come to, what may be done with them, and that they are no games of their own."""
+"""Tests of experiment branches in the dashboard: their results, their actions, and their grouping by game."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ RATE = "training.stage.params.learning_rate"
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Its games have champions."""
-    made = Fleet(peers=4)
-    while len(made.state.index.champions) < 3:
-        made.turn()
-    return made
+    """Provide a simulated fleet in which every game has a champion."""
+    simulation = Fleet(peers=4)
+    while len(simulation.state.index.champions) < 3:
+        simulation.turn()
+    return simulation
 
 
 @pytest.fixture
@@ -44,17 +44,17 @@ def url(fleet: Fleet, browser: webdriver.Chrome, tmp_path: Path) -> Iterator[str
 
 @pytest.fixture
 def empty_page(services: Services) -> Iterator[str]:
-    """A document from which scripts can import single modules of the dashboard without loading all of it."""
+    """Provide a page from which scripts can import individual modules without starting the dashboard."""
     with served(create_app(services)) as url:
         yield f"{url}/health"
 
 
-def start(url: str, name: str, **more: Any) -> None:
-    body = {"parent": GAME, "name": name, "changes": {RATE: 3e-4}, **more}
+def start(url: str, name: str, **fields: Any) -> None:
+    body = {"parent": GAME, "name": name, "changes": {RATE: 3e-4}, **fields}
     httpx.post(f"{url}/branches/start", json=body).raise_for_status()
 
 
-def test_a_branch_is_taken_over_and_back_and_ended_on_the_page(page: Page, url: str, fleet: Fleet) -> None:
+def test_branch_can_be_taken_over_taken_back_and_ended(page: Page, url: str, fleet: Fleet) -> None:
     page.open(f"{url}/#branches")
     page.wait("ringrift-node branch start", "#branches")
     start(url, "slow", gpu_hours=40)
@@ -65,16 +65,16 @@ def test_a_branch_is_taken_over_and_back_and_ended_on_the_page(page: Page, url: 
     assert page.run("return document.querySelector('#branches .runs progress').max") == 40
     assert f"{RATE}\t0.0003\t0.004" in page.text(".differs")
     curves = page.run("return document.querySelector('#branches .chart').textContent")
-    assert all(one in curves for one in ("slow", GAME))
+    assert all(name in curves for name in ("slow", GAME))
     assert page.run("return document.querySelectorAll('#branches .chart .band').length") == 2
-    why = "it was tried"
-    for act, status, reason in (
-        ("take-over", BranchStatus.TAKEN_OVER, why),
+    entered_reason = "it was tried"
+    for action, status, reason in (
+        ("take-over", BranchStatus.TAKEN_OVER, entered_reason),
         ("take-back", BranchStatus.RUNNING, ""),
-        ("end", BranchStatus.CANCELLED, why),
+        ("end", BranchStatus.CANCELLED, entered_reason),
     ):
-        page.follow(f"#branch/{act}/{GAME}/slow")
-        page.submit(why)
+        page.follow(f"#branch/{action}/{GAME}/slow")
+        page.submit(entered_reason)
         assert (fleet.state.branches[SLOW].status, fleet.state.branches[SLOW].reason) == (status, reason)
         page.press("ESCAPE")
     assert page.console_messages() == []
@@ -84,16 +84,17 @@ def test_a_curve_ends_with_the_machine_time_of_its_run(page: Page, empty_page: s
     page.open(empty_page)
     script = """
     const [done] = arguments
-    import('./dashboard/chart.js').then(({ HOURS, chart }) => {
+    import('./dashboard/chart.js').then(({ GPU_HOURS_AXIS, chart }) => {
       const line = (until) => ({ name: 'a', stepped: true, until, points: [{ x: 0, y: 1 }, { x: 2, y: 3 }] })
-      const drawn = chart([line(5), line(undefined)], { from: 0, to: 10, width: 1066, along: HOURS })
-      done([...drawn.querySelectorAll('.course')].map((one) => one.getAttribute('d').split('L').at(-1).split(' ')[0]))
+      const drawn = chart([line(5), line(undefined)], { from: 0, to: 10, width: 1066, xAxis: GPU_HOURS_AXIS })
+      const paths = [...drawn.querySelectorAll('.series')]
+      done(paths.map((path) => path.getAttribute('d').split('L').at(-1).split(' ')[0]))
     })
     """
     assert page.browser.execute_async_script(script) == ["556.0", "1056.0"]
 
 
-def test_a_population_shows_its_members_and_who_went_on_from_whom(page: Page, url: str, fleet: Fleet) -> None:
+def test_population_shows_its_members_and_rounds(page: Page, url: str, fleet: Fleet) -> None:
     body = {"parent": GAME, "name": "rates", "vary": {RATE: "1e-4..1e-2,log"}, "size": 3, "gpu_hours": 0.1}
     httpx.post(f"{url}/branches/population", json=body).raise_for_status()
     while not fleet.state.populations[f"{GAME}.rates"].rounds:
@@ -104,7 +105,7 @@ def test_a_population_shows_its_members_and_who_went_on_from_whom(page: Page, ur
     assert "rates-3" in page.text("#branches .runs")
 
 
-def test_a_branch_is_no_game_of_its_own_anywhere(page: Page, url: str, fleet: Fleet) -> None:
+def test_branch_is_never_listed_as_a_separate_game(page: Page, url: str, fleet: Fleet) -> None:
     for name in ("slow", "slower"):
         start(url, name)
     for _ in range(40):
@@ -129,34 +130,36 @@ def test_a_branch_is_no_game_of_its_own_anywhere(page: Page, url: str, fleet: Fl
     page.wait(GAME, f"#config {link}")
 
 
-def test_who_names_no_game_plays_none_of_a_branch(page: Page, empty_page: str) -> None:
-    """A branch has totals from its start, and its game only once it has learnt something."""
+def test_default_config_to_play_is_not_a_branch(page: Page, empty_page: str) -> None:
+    """A branch appears in the status totals when it starts, which can be before its parent appears there."""
     page.open(empty_page)
     script = """
     const [done] = arguments
-    Promise.all([import('./dashboard/reads.js'), import('./dashboard/play.js')]).then(([{ seen }, { play }]) => {
-      const asked = []
-      window.fetch = (path, options) => { asked.push(options?.body ?? ''); return new Promise(() => {}) }
-      seen.rights = { grants: ['submit'] }
-      seen.status = { totals: { 'a.x': {}, b: {} }, branches: { 'a.x': { parent: 'a', name: 'x', running: true } } }
+    Promise.all([import('./dashboard/polling.js'), import('./dashboard/play.js')]).then(([{ store }, { play }]) => {
+      const bodies = []
+      window.fetch = (path, options) => { bodies.push(options?.body ?? ''); return new Promise(() => {}) }
+      store.rights = { grants: ['submit'] }
+      store.status = { totals: { 'a.x': {}, b: {} }, branches: { 'a.x': { parent: 'a', name: 'x', running: true } } }
       play.load('')
-      setTimeout(() => done(asked.filter(Boolean).map((one) => JSON.parse(one).config)))
+      setTimeout(() => done(bodies.filter(Boolean).map((body) => JSON.parse(body).config)))
     })
     """
     assert page.browser.execute_async_script(script) == ["b"]
 
 
-def test_the_heading_says_no_more_than_is_known(page: Page, empty_page: str) -> None:
+def test_heading_claims_no_more_than_the_comparisons_show(page: Page, empty_page: str) -> None:
     page.open(empty_page)
     script = """
     const [branches, done] = arguments
-    import('./dashboard/branches.js').then(({ answer }) => done([answer(branches, '')].flat().join('')))
+    import('./dashboard/branches.js').then(({ branchesHeading }) => {
+      done([branchesHeading(branches, '')].flat().join(''))
+    })
     """
 
-    def heading(*found: tuple[str, str, int, str]) -> str:
+    def heading(*comparisons: tuple[str, str, int, str]) -> str:
         rows = [
             {"readings": [{"about": about, "verdict": verdict, "low": low, "sentence": sentence}], "next": ""}
-            for about, verdict, low, sentence in found
+            for about, verdict, low, sentence in comparisons
         ]
         return str(page.browser.execute_async_script(script, rows))
 
@@ -168,16 +171,17 @@ def test_the_heading_says_no_more_than_is_known(page: Page, empty_page: str) -> 
     assert heading(champion) == "champion (+400)"
     assert heading(undecided) == "unclear (+40)"
     assert heading(worse, fast, faster) == "faster (+99)", "the highest lower bound wins"
-    assert heading(champion, undecided) == heading(undecided, undecided), "one run decides nothing"
+    assert heading(champion, undecided) == heading(undecided, undecided), "a single run is inconclusive"
     assert len({heading(), heading(undecided, undecided), heading(worse, worse)}) == 3
 
 
-def test_branches_stand_with_their_game_whatever_they_are_called(page: Page, empty_page: str) -> None:
+def test_branches_are_grouped_by_parent_regardless_of_their_names(page: Page, empty_page: str) -> None:
     page.open(empty_page)
     script = """
     const [rows, branches, done] = arguments
-    import('./dashboard/families.js').then(({ beside, byGame }) => done([
-      byGame(rows, branches).map((one) => [one.game, one.branches, one.rows.length]), beside('a', branches)]))
+    import('./dashboard/branch_groups.js').then(({ branchNames, groupByGame }) => done([
+      groupByGame(rows, branches).map((group) => [group.game, group.branches, group.rows.length]),
+      branchNames('a', branches)]))
     """
     branches = {
         "a.x": {"parent": "a", "name": "x", "running": False},
@@ -185,8 +189,8 @@ def test_branches_stand_with_their_game_whatever_they_are_called(page: Page, emp
         "a.y": {"parent": "a", "name": "y", "running": False},
     }
     rows = [{"config": name} for name in ("a.x", "b", "a", "a.x-2", "a.z", "constructor", "")]
-    found, beside = page.browser.execute_async_script(script, rows, branches)
-    assert found == [
+    groups, names = page.browser.execute_async_script(script, rows, branches)
+    assert groups == [
         ["a", False, 1], ["a", True, 2], ["b", False, 1], ["a.z", False, 1], ["constructor", False, 1], ["", False, 1]
     ]  # fmt: skip
-    assert beside == {"running": ["x"], "over": ["y"]}
+    assert names == {"running": ["x"], "finished": ["y"]}

@@ -1,4 +1,4 @@
-"""Pages of other sites in a browser on the machine of a node without tokens."""
+"""Tests that other websites cannot use a browser on the same machine to access a node that has no tokens."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from tests.support.served import served
 
 pytestmark = pytest.mark.cluster
 
-#: else a browser asks the page's server for one
+#: Prevents the browser from requesting a favicon.
 NO_ICON = "<link rel='icon' href='data:,'>"
-#: asks in every way that needs no consent of the node; returns what it could read
+#: Sends each kind of cross-site request that needs no permission from the node, and returns the readable responses.
 ATTACK = """
 const [node, bytes, done] = arguments
 const body = new Blob([new Uint8Array(bytes)], {type: 'text/plain'})
 const read = []
 const ask = async (how, path, options) => {
   try {
-    const answer = await fetch(node + path, options)
-    const text = await answer.text()
-    if (answer.ok && text) read.push(`${how}: ${text}`)
+    const response = await fetch(node + path, options)
+    const text = await response.text()
+    if (response.ok && text) read.push(`${how}: ${text}`)
   } catch {}
 }
 const load = (tag, attribute) => new Promise((resolve) => {
@@ -49,8 +49,8 @@ const load = (tag, attribute) => new Promise((resolve) => {
 const form = () => {
   const sent = document.createElement('form')
   const frame = document.createElement('iframe')
-  frame.name = 'answer'
-  Object.assign(sent, {action: node + '/admin/pause', method: 'post', enctype: 'text/plain', target: 'answer'})
+  frame.name = 'response'
+  Object.assign(sent, {action: node + '/admin/pause', method: 'post', enctype: 'text/plain', target: 'response'})
   const field = document.createElement('input')
   Object.assign(field, {name: '{"paused": true, "reason": "', value: '"}'})
   sent.append(field)
@@ -81,18 +81,18 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 def attack(page: Page, node: str) -> Any:
-    """Have the page that is open run a program on a node."""
+    """Try to run a command on a node from the open page, and return the responses that the page could read."""
     template = Template(argv=("id",))
     commands = (
         ChangeSetting("template/taken", settings_codec.encode(template)),
         AddWork(work="taken", work_type="export", template="taken"),
     )
-    body = msgspec.msgpack.encode([encode_command(one) for one in commands])
+    body = msgspec.msgpack.encode([encode_command(command) for command in commands])
     return page.browser.execute_async_script(ATTACK, node, list(body))
 
 
-def untouched(node: NodeProcess) -> bool:
-    settings = {one["name"] for one in node.get("/settings")["settings"]}
+def is_unchanged(node: NodeProcess) -> bool:
+    settings = {setting["name"] for setting in node.get("/settings")["settings"]}
     return (
         not node.get("/status")["paused"]
         and not settings & {"template/taken", "template/x"}
@@ -107,11 +107,11 @@ def test_a_page_on_another_port_neither_does_nor_reads_anything(host: str, page:
         page.open(url.replace("127.0.0.1", host))
         assert page.browser.title == "free games"
         assert attack(page, node.url) == []
-    assert untouched(node)
+    assert is_unchanged(node)
 
 
 @pytest.mark.parametrize("host", ["localhost", pytest.param("127.0.0.1", marks=pytest.mark.long("fuzz"))])
-def test_a_link_leads_to_the_dashboard_which_works(host: str, page: Page, node: NodeProcess) -> None:
+def test_dashboard_works_when_opened_from_a_link_on_another_site(host: str, page: Page, node: NodeProcess) -> None:
     address = node.url.replace("127.0.0.1", host)
     site = Starlette(routes=[Route("/", lambda _: HTMLResponse(f"{NO_ICON}<a href='{address}'>the cluster</a>"))])
     with served(site) as url:
@@ -127,16 +127,18 @@ def test_a_link_leads_to_the_dashboard_which_works(host: str, page: Page, node: 
     assert page.console_messages() == []
 
 
-def test_behind_a_proxy_that_hides_its_name_the_page_works_or_says_what_to_set(page: Page, node: NodeProcess) -> None:
-    def passed_on(request: Request) -> Response:
-        accepted = {name: value for name, value in request.headers.items() if name != "host"}
-        answer = httpx.get(f"{node.url}{request.url.path}", params=request.query_params, headers=accepted)
-        kept = ("content-type", "content-security-policy")
+def test_proxy_that_rewrites_the_host_header_works_or_shows_the_fix(page: Page, node: NodeProcess) -> None:
+    def forward(request: Request) -> Response:
+        request_headers = {name: value for name, value in request.headers.items() if name != "host"}
+        response = httpx.get(f"{node.url}{request.url.path}", params=request.query_params, headers=request_headers)
+        forwarded_headers = ("content-type", "content-security-policy")
         return Response(
-            answer.content, answer.status_code, {name: answer.headers[name] for name in kept if name in answer.headers}
+            response.content,
+            response.status_code,
+            {name: response.headers[name] for name in forwarded_headers if name in response.headers},
         )
 
-    with served(Starlette(routes=[Route("/{path:path}", passed_on)])) as url:
+    with served(Starlette(routes=[Route("/{path:path}", forward)])) as url:
         page.open(url)
         page.wait("v1", "#foot")
         address = url.replace("127.0.0.1", REBOUND)
@@ -145,10 +147,10 @@ def test_behind_a_proxy_that_hides_its_name_the_page_works_or_says_what_to_set(p
 
 
 def test_a_page_whose_name_was_bound_anew_neither_does_nor_reads_anything(page: Page, node: NodeProcess) -> None:
-    """What the browser shows of the refusal is a page of that name, so its scripts have the same rights."""
+    """The node's error page has the rebound origin, so scripts on that page make same-origin requests."""
     address = f"http://{REBOUND}:{node.port}"
     page.open(f"{address}/status")
     assert f"--server-names {REBOUND}" in page.text()
     assert page.run("return location.origin") == address
     assert attack(page, address) == []
-    assert untouched(node)
+    assert is_unchanged(node)

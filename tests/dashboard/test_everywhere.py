@@ -1,4 +1,4 @@
-"""What holds for every view: it works below a path of a proxy, on a phone, with the keyboard, and with any names."""
+"""Tests that every view works behind a proxy path prefix, on a phone, by keyboard, and with unusual names."""
 
 from __future__ import annotations
 
@@ -26,30 +26,32 @@ VIEWS = (
     *("strength", "branches", "games", "machines", "queue", f"config/{CONFIG}", f"model/{CHAMPION}", f"node/{LONG}"),
     *(f"play/{CONFIG}", "work/sp-9", "job/sp-0.1", f"drain/{LONG}", f"test/{CHAMPION}", f"cup/{CONFIG}", "pause"),
 )
-#: what reaches over the right edge, but for what scrolls by itself
+#: Lists the elements that overflow the right edge of the viewport, except inside scrollable containers.
 TOO_WIDE = """
 const edge = document.documentElement.clientWidth + 1
 return [...document.querySelectorAll('body *')]
-  .filter((one) => one.getBoundingClientRect().right > edge && !one.closest('.scroll, .bracket, pre'))
-  .map((one) => `${one.localName} ${one.textContent.slice(0, 40)}`)
+  .filter((element) => element.getBoundingClientRect().right > edge && !element.closest('.scroll, .bracket, pre'))
+  .map((element) => `${element.localName} ${element.textContent.slice(0, 40)}`)
 """
-#: what is clicked and no key reaches
-WITHOUT_KEYS = """
+#: Lists the clickable elements that cannot be reached by keyboard.
+NOT_KEYBOARD_ACCESSIBLE = """
 return [...document.querySelectorAll('body *')]
-  .filter((one) => one.onclick && !['A', 'BUTTON'].includes(one.nodeName) && !one.closest('.board'))
-  .map((one) => one.outerHTML.slice(0, 80))
+  .filter((element) => element.onclick && !['A', 'BUTTON'].includes(element.nodeName) && !element.closest('.board'))
+  .map((element) => element.outerHTML.slice(0, 80))
 """
 
 
 @pytest.fixture
-def outside() -> list[str]:
-    """Paths that were asked for beside that of the node."""
+def unprefixed_paths() -> list[str]:
+    """Collect the requested paths that are outside the proxy's path prefix."""
     return []
 
 
 @pytest.fixture
-def url(services: Services, replica: MemoryReplica, outside: list[str], browser: webdriver.Chrome) -> Iterator[str]:
-    """The address of a proxy that serves the node below a path, and makes one slash of two."""
+def url(
+    services: Services, replica: MemoryReplica, unprefixed_paths: list[str], browser: webdriver.Chrome
+) -> Iterator[str]:
+    """Provide the URL of a proxy that serves the node under a path prefix and merges repeated slashes."""
     replica.run(
         JoinPeer(LONG, 1, "b", "follower", "http://10.0.0.9:8770", PeerFacts(hostname=LONG, cpu_slots=4)),
         DrainPeer(peer=LONG, drain=True, reason=MARKUP),
@@ -59,13 +61,13 @@ def url(services: Services, replica: MemoryReplica, outside: list[str], browser:
 
     async def proxy(scope: Any, receive: Any, send: Any) -> None:
         if not scope["path"].startswith(f"{PREFIX}/"):
-            outside.append(scope["path"])
+            unprefixed_paths.append(scope["path"])
         path = re.sub("/+", "/", scope["path"]).removeprefix(PREFIX)
         raw = re.sub(b"/+", b"/", scope["raw_path"]).removeprefix(PREFIX.encode())
         await app({**scope, "path": path, "raw_path": raw}, receive, send)
 
-    with served(proxy) as found:
-        yield f"{found}{PREFIX}/"
+    with served(proxy) as proxy_url:
+        yield f"{proxy_url}{PREFIX}/"
         browser.get("about:blank")
 
 
@@ -77,42 +79,42 @@ def phone(browser: webdriver.Chrome) -> Iterator[None]:
     browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
-def shown(page: Page, url: str, view: str) -> None:
-    """Open a view, or a dialog over the first one, and wait until it is there."""
+def open_view(page: Page, url: str, view: str) -> None:
+    """Open a view or a dialog, and wait until its content has loaded."""
     page.run("location.hash = arguments[0]", f"#{view}")
-    word = view.partition("/")[0]
-    dialog = word in ("work", "job", "drain", "test", "cup", "pause")
+    view_name = view.partition("/")[0]
+    is_dialog = view_name in ("work", "job", "drain", "test", "cup", "pause")
     # A view that is still loading has a heading and nothing else.
-    page.wait_for(f"{DIALOG} .body > *" if dialog else f"#{word}.view > :nth-child(2)")
+    page.wait_for(f"{DIALOG} .body > *" if is_dialog else f"#{view_name}.view > :nth-child(2)")
 
 
-def test_every_view_works_below_a_path_on_a_phone_and_with_any_names(
-    page: Page, url: str, outside: list[str], phone: None
+def test_every_view_works_under_a_path_prefix_on_a_phone_with_unusual_names(
+    page: Page, url: str, unprefixed_paths: list[str], phone: None
 ) -> None:
     page.open(url)
     page.wait_until_loaded()
-    found = {}
+    problems = {}
     for view in VIEWS:
-        shown(page, url, view)
-        hrefs = page.run("return [...document.querySelectorAll('a[href]')].map((one) => one.href)")
-        elsewhere = [one for one in hrefs if not one.startswith((url, "http://10.0.0."))]
-        found[view] = [*elsewhere, *page.run(TOO_WIDE), *page.run(WITHOUT_KEYS)]
-        assert page.run("return document.querySelectorAll('img, b').length") == 0, "text of users stays text"
+        open_view(page, url, view)
+        hrefs = page.run("return [...document.querySelectorAll('a[href]')].map((element) => element.href)")
+        external_links = [href for href in hrefs if not href.startswith((url, "http://10.0.0."))]
+        problems[view] = [*external_links, *page.run(TOO_WIDE), *page.run(NOT_KEYBOARD_ACCESSIBLE)]
+        assert page.run("return document.querySelectorAll('img, b').length") == 0, "user input is not rendered as HTML"
         if page.run("return document.querySelector('dialog').open"):
             page.press("ESCAPE")
-    assert {view: wrong for view, wrong in found.items() if wrong} == {}
-    assert outside == []
+    assert {view: details for view, details in problems.items() if details} == {}
+    assert unprefixed_paths == []
     assert "owned" not in page.browser.title
 
 
-def test_an_order_and_a_download_work_below_a_path(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_actions_and_downloads_work_under_a_path_prefix(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}#pause")
     page.type(f"{DIALOG} input[name=reason]", "power work")
     page.press("ENTER")
     page.wait("power work", DIALOG)
     assert replica.machine.state.cluster.paused
-    status = """
+    script = """
     const [digest, done] = arguments
-    fetch(`artifacts/${digest}/info`).then((answer) => done(new URL(answer.url).pathname))
+    fetch(`artifacts/${digest}/info`).then((response) => done(new URL(response.url).pathname))
     """
-    assert page.browser.execute_async_script(status, CHAMPION) == f"{PREFIX}/artifacts/{CHAMPION}/info"
+    assert page.browser.execute_async_script(script, CHAMPION) == f"{PREFIX}/artifacts/{CHAMPION}/info"

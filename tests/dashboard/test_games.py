@@ -1,4 +1,4 @@
-"""Games on the page, on any board, with the keyboard, and with a reason where one cannot be shown."""
+"""Tests of the game replay view: board types, keyboard navigation, sorting and errors."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_game_is_stepped_through_with_the_arrow_keys(page: Page, url: str) -> 
     assert page.numbers(".game .bad") == [4]
 
 
-def test_games_of_a_file_are_listed_by_length_and_by_how_far_the_winner_was_behind(page: Page, url: str) -> None:
+def test_games_can_be_sorted_by_length_and_by_comeback(page: Page, url: str) -> None:
     page.open(f"{url}/{FILE}/1")
     page.click("#order button:nth-child(2)")  # longest first
     page.until(lambda: page.count("#order li") == 3, "all games to be read")
@@ -80,7 +80,7 @@ def test_games_of_a_file_are_listed_by_length_and_by_how_far_the_winner_was_behi
     page.wait("b2", ".turn")
 
 
-def test_a_config_without_kept_games_says_so(page: Page, url: str) -> None:
+def test_config_without_stored_games_shows_a_message(page: Page, url: str) -> None:
     page.open(f"{url}/#games/square8_2p")
     page.wait("square8_2p", "#games > p:not(.dim)")
     assert not page.count(".game")

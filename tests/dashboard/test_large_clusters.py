@@ -1,4 +1,4 @@
-"""The page of a cluster with more jobs than one answer has."""
+"""Tests of the dashboard on a cluster whose jobs do not fit in link API response."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from tests.support.grown import Size, grown
 from tests.support.served import served
 
 
-def test_all_jobs_are_counted_and_the_first_page_waits_for_no_slow_answer(page: Page, tmp_path: Path) -> None:
+def test_all_jobs_are_counted_and_the_home_page_skips_the_slow_pipeline_request(page: Page, tmp_path: Path) -> None:
     voter = Voter("node-0", tmp_path)
     voter.adopt(grown(Size(nodes=300, configs=12, models=60, matches=240, waiting=0, busy=1)))
     with served(create_app(services_of(voter, {"node-0": "http://127.0.0.1:1"}))) as url:
         page.open(url)
         page.until(lambda: page.numbers("#at-work h2") == [1_200, 1_200], "all GPUs to be counted")
-        asked = page.run("return performance.getEntriesByType('resource').map((one) => one.name)")
-        assert not [one for one in asked if "pipeline" in one], "champions are there"
-        games = page.run("return [...document.querySelectorAll('.small-charts h3 a')].map((one) => one.textContent)")
-        assert games == [f"board{n}_2p" for n in range(12)], "in the order of their numbers"
+        requests = page.run("return performance.getEntriesByType('resource').map((entry) => entry.name)")
+        assert not [path for path in requests if "pipeline" in path], "not needed once there are champions"
+        games = page.run("return [...document.querySelectorAll('.small-charts h3 a')].map((link) => link.textContent)")
+        assert games == [f"board{n}_2p" for n in range(12)], "configs are sorted numerically"
         page.open(f"{url}/?queue#queue")
         page.wait("1,200", "#jobs h2")
         assert page.numbers("#jobs .more") == [1_000]

@@ -1,4 +1,4 @@
-"""The losses of a training that runs, growing on the page beside those of the last one."""
+"""Tests of the live loss curves of a running training job, shown with those of the previous job."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.served import served
 from tests.support.trainings import add_losses, begin_training
 
 
-def told(services: Services, generation: int, steps: range) -> None:
+def report_losses(services: Services, generation: int, steps: range) -> None:
     points = [Point(step, 1e9 + step, {"policy_loss": 3 / (1 + step), "value_loss": 0.5}) for step in steps]
     add_losses(services.files.logs.data_dir, CONFIG, generation, points)
 
@@ -29,26 +29,26 @@ def url(services: Services) -> Iterator[str]:
         yield url
 
 
-def test_the_curves_of_a_running_training_grow_beside_those_of_the_last(
+def test_loss_curves_update_live_and_include_the_previous_training_job(
     page: Page, url: str, services: Services, replica: MemoryReplica
 ) -> None:
-    here = replica.status().node_id
-    replica.run(JoinPeer(here, 1, "boot", "voter", url, PeerFacts()))
-    replica.run(begin_training(replica.run, CONFIG, 6, here))
-    end = begin_training(replica.run, CONFIG, 7, here)
-    told(services, 6, range(40))
-    told(services, 7, range(10))
+    node_id = replica.status().node_id
+    replica.run(JoinPeer(node_id, 1, "boot", "voter", url, PeerFacts()))
+    replica.run(begin_training(replica.run, CONFIG, 6, node_id))
+    finish_command = begin_training(replica.run, CONFIG, 7, node_id)
+    report_losses(services, 6, range(40))
+    report_losses(services, 7, range(10))
     page.open(f"{url}/#config/{CONFIG}")
     page.wait("g6", "#losses h2 small")
     while_running = page.wait("g7", "#losses h2")
     assert "policy loss 0.3" in page.text("#losses")
-    told(services, 7, range(10, 30))
+    report_losses(services, 7, range(10, 30))
     page.refresh_until("policy loss 0.1", "#losses")
     page.run("document.querySelector('#losses svg[tabindex]').focus()")
     page.press("ARROW_LEFT")
     page.wait("g6 0.0769, g7 0.1", "#losses .reading")
-    told(services, 7, range(30, 60))
-    replica.run(end)
+    report_losses(services, 7, range(30, 60))
+    replica.run(finish_command)
     page.refresh_until("policy loss 0.05", "#losses")
-    page.until(lambda: page.text("#losses h2") != while_running, "the heading of a finished training")
+    page.until(lambda: page.text("#losses h2") != while_running, "the heading of a finished training job")
     assert page.console_messages() == []

@@ -1,4 +1,4 @@
-"""The page of a model: where it comes from, whom it met, and what people do with it, each time with a reason."""
+"""Tests of the model view: provenance, match results, and the actions that a user can take on a model."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ pytestmark = pytest.mark.usefixtures("newest")
 
 @pytest.fixture
 def url(services: Services, replica: MemoryReplica, browser: webdriver.Chrome) -> Iterator[str]:
-    learn(replica, "a3" * 32, DIGEST, "0.001")
-    learn(replica, "a4" * 32, "a3" * 32, "0.0005")
-    met = pairs(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
-    replica.run(RecordMatch("m-9", CONFIG, met))
+    train_model(replica, "a3" * 32, DIGEST, "0.001")
+    train_model(replica, "a4" * 32, "a3" * 32, "0.0005")
+    result = pairs(f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only", wins=9, losses=21)
+    replica.run(RecordMatch("m-9", CONFIG, result))
     with served(create_app(services)) as url:
         yield url
         browser.get("about:blank")
 
 
-def learn(replica: MemoryReplica, digest: str, parent: str, rate: str) -> None:
+def train_model(replica: MemoryReplica, digest: str, parent: str, rate: str) -> None:
     """Train a model on games that the champion played, for 15 s on gpu-1."""
     work, games = f"learn-{digest[:2]}", digest[::-1]
     replica.run(
@@ -54,16 +54,16 @@ def learn(replica: MemoryReplica, digest: str, parent: str, rate: str) -> None:
     job = replica.live_state().jobs[f"{work}.1"]
     replica.run(ReportJob(job.job, job.fence, "running"))
     replica.tick(15_000)
-    made = Output(path="model.pt", digest=digest, size_bytes=4_100_000, kind="model")
-    replica.run(CompleteJob(job.job, job.fence, outputs=(made,)))
+    output = Output(path="model.pt", digest=digest, size_bytes=4_100_000, kind="model")
+    replica.run(CompleteJob(job.job, job.fence, outputs=(output,)))
 
 
-def reasons(replica: MemoryReplica, kind: str) -> list[str]:
-    """What the events of a kind say."""
-    return [str(one.detail) for one in replica.live_state().events.values() if one.kind == kind]
+def event_details(replica: MemoryReplica, kind: str) -> list[str]:
+    """Return the details of all events of detail type, as strings."""
+    return [str(event.detail) for event in replica.live_state().events.values() if event.kind == kind]
 
 
-def test_a_model_tells_where_it_comes_from_and_how_it_played(page: Page, url: str) -> None:
+def test_model_view_shows_provenance_and_match_results(page: Page, url: str) -> None:
     page.open(f"{url}/#model/{CONFIG}/g2")
     assert "± " in page.wait("g2", "#model h1")
     row = page.text("#matches")
@@ -75,22 +75,20 @@ def test_a_model_tells_where_it_comes_from_and_how_it_played(page: Page, url: st
     assert "18–0–42" in page.text("#matches")
     page.open(f"{url}/?3#model/{CONFIG}/g4")
     assert "±" not in page.wait("g4", "#model h1")
-    shown = page.text("#origin")
+    provenance = page.text("#origin")
     assert page.texts("#origin .line-of-models li") == ["g2", "g3", "g4"]
     for pattern in (r"learning_rate.*0\.0005.*0\.001", "1,500", "^gpu-1", "^15 s$", r"3\.9 MiB.*gpu-1"):
-        assert re.search(pattern, shown, re.MULTILINE), pattern
+        assert re.search(pattern, provenance, re.MULTILINE), pattern
     page.open(f"{url}/?again#model/{CONFIG}/g77")
     page.wait("g77", "main .bad")
 
 
-def test_a_model_is_kept_and_made_the_champion_and_the_reasons_are_kept(
-    page: Page, url: str, replica: MemoryReplica
-) -> None:
+def test_keep_and_promote_record_their_reasons(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#model/{DIGEST}")
     page.follow("#keep/")
     page.submit("published")
     assert replica.machine.state.models[DIGEST].kept
-    assert "published" in reasons(replica, "ModelKept")[0]
+    assert "published" in event_details(replica, "ModelKept")[0]
     page.press("ESCAPE")
     page.follow("#promote/")
     page.submit("arena-winner")
@@ -100,7 +98,7 @@ def test_a_model_is_kept_and_made_the_champion_and_the_reasons_are_kept(
     assert not page.count('a[href^="#promote/"]')
 
 
-def test_tests_are_started_with_a_reason_and_tell_their_state_in_words(
+def test_ab_test_and_gating_match_can_be_started_from_the_model_view(
     page: Page, url: str, replica: MemoryReplica
 ) -> None:
     page.open(f"{url}/#model/{DIGEST}")
@@ -114,17 +112,19 @@ def test_tests_are_started_with_a_reason_and_tell_their_state_in_words(
     assert {"g2", "g1"} <= set(page.wait_for('#trials a[href^="#abtest/"]').split())
     page.follow("#test/")
     page.submit("after the fix", "form:has([name=mode])")
-    eventually(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the model's page")
-    eventually(lambda: any("after the fix" in one for one in reasons(replica, "OperatorActed")), "the event")
+    eventually(lambda: page.run("return document.querySelector('dialog[open]')") is None, "the dialog to close")
+    eventually(
+        lambda: any("after the fix" in detail for detail in event_details(replica, "OperatorActed")), "the event"
+    )
 
 
-def test_a_tournament_is_started_from_the_page_of_a_game(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_tournament_can_be_started_from_the_config_view(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#config/{CONFIG}")
     page.follow("#cup/")
     page.wait_for(f"{DIALOG} [name=players]")
     page.run("document.querySelector('dialog [name=players]').value = 'g77, random'")
     page.submit("who is best?")
-    page.wait("g77", f"{DIALOG} .said")
+    page.wait("g77", f"{DIALOG} .feedback")
     assert not replica.machine.state.plans
     page.run("document.querySelector('dialog form').reset()")
     page.run("document.querySelector('dialog [name=players]').value = 'g2, champion, random'")

@@ -1,4 +1,4 @@
-"""Each view of the page, on a cluster in memory that a browser reaches over HTTP."""
+"""Tests of the dashboard's views against an in-memory cluster that is served over HTTP."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ MARKUP = "<img src=x onerror=\"document.title='owned'\"><b>bold</b>"
 def url(services: Services, browser: webdriver.Chrome) -> Iterator[str]:
     with served(create_app(services)) as url:
         yield url
-        # An open page would still ask while the server ends.
+        # An open dashboard would keep polling while the server shuts down.
         browser.get("about:blank")
 
 
 def promote(replica: MemoryReplica, number: int, digest: str) -> None:
-    """Train a model that beats the champion, and let it take over."""
+    """Train a model that beats the champion, and promote it."""
     champion = replica.live_state().index.champions[CONFIG]
     train(replica, number, digest)
     replica.tick(10_000)
@@ -51,9 +51,7 @@ def promote(replica: MemoryReplica, number: int, digest: str) -> None:
     )
 
 
-def test_the_first_page_says_whether_it_gets_stronger_and_what_it_costs(
-    page: Page, url: str, replica: MemoryReplica
-) -> None:
+def test_strength_view_shows_progress_utilization_and_cost(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(url)
     unrated = page.wait(CONFIG, "h1")
     promote(replica, 2, "a2" * 32)
@@ -65,12 +63,12 @@ def test_the_first_page_says_whether_it_gets_stronger_and_what_it_costs(
     assert page.numbers("#at-work h2") == [0, 1]
     page.run("document.querySelector('.chart svg').focus()")
     page.press("ARROW_LEFT")
-    assert "hex8_2p 1," in page.text(".reading"), "the values are there for the keyboard"
+    assert "hex8_2p 1," in page.text(".reading"), "chart values are accessible by keyboard"
     page.wait_until_loaded()
     assert page.console_messages() == []
 
 
-def test_a_chart_says_that_there_is_no_value_marks_one_and_draws_ten_thousand_as_fast(page: Page, url: str) -> None:
+def test_chart_handles_zero_one_and_ten_thousand_points(page: Page, url: str) -> None:
     page.open(f"{url}/health")  # any document can import the module
     script = """
     const [count, done] = arguments
@@ -82,23 +80,23 @@ def test_a_chart_says_that_there_is_no_value_marks_one_and_draws_ten_thousand_as
     })
     """
 
-    def drawn(points: int) -> tuple[str, int, int]:
+    def draw(points: int) -> tuple[str, int, int]:
         text, marks, size = page.browser.execute_async_script(script, points)
         return text, marks, size
 
-    assert "none yet" in drawn(0)[0]
-    assert ("none yet" in drawn(1)[0], drawn(1)[1]) == (False, 1)
-    assert drawn(10_000)[2] < 100_000, "one point a pixel"
+    assert "none yet" in draw(0)[0]
+    assert ("none yet" in draw(1)[0], draw(1)[1]) == (False, 1)
+    assert draw(10_000)[2] < 100_000, "at most one point is drawn per pixel column"
 
 
-def test_a_silent_machine_is_named_with_the_next_step(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_unreachable_node_raises_an_alert_with_advice(page: Page, url: str, replica: MemoryReplica) -> None:
     replica.tick(60_000)
     page.open(url)
     assert "ringrift-node fleet update --restart" in page.wait("gpu-1", "#needs")
-    assert page.numbers("#at-work > .dim") == [1], "the GPU of the silent machine"
+    assert page.numbers("#at-work > .dim") == [1], "the GPU of the unreachable node"
 
 
-def test_an_address_of_nothing_is_told_and_the_page_goes_on(page: Page, url: str) -> None:
+def test_unknown_name_in_url_shows_an_error_and_navigation_still_works(page: Page, url: str) -> None:
     for view, name in (("config", "%"), ("config", "nothing"), ("node", "%E0%A4%A")):
         page.open(f"{url}/#{view}/{name}")
         page.wait(name, f"#{view} h1")
@@ -107,7 +105,7 @@ def test_an_address_of_nothing_is_told_and_the_page_goes_on(page: Page, url: str
     page.wait("sp-9", "#queue")
 
 
-def test_the_last_page_shows_the_queue_the_jobs_and_the_events(page: Page, url: str) -> None:
+def test_queue_view_shows_pending_items_jobs_and_events(page: Page, url: str) -> None:
     page.open(url)
     page.follow("#queue", "nav")
     page.wait("sp-9", "#queue")
@@ -119,19 +117,19 @@ def test_the_last_page_shows_the_queue_the_jobs_and_the_events(page: Page, url: 
     assert page.console_messages() == []
 
 
-def test_what_happens_is_shown_without_a_reload(page: Page, url: str) -> None:
+def test_changes_appear_without_a_reload(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait("sp-9", "#queue")
     httpx.post(f"{url}/work/add", json={"work_type": "selfplay", "work_id": "made-just-now"}).raise_for_status()
     httpx.post(f"{url}/admin/pause", json={"paused": True, "reason": "power work"}).raise_for_status()
-    # This test alone waits for the page's own timer.
-    page.wait_for("#controls .needed")
+    # This is the only test that waits for the dashboard's own polling timer.
+    page.wait_for("#controls .alert-count")
     page.refresh_until("made-just-now", "#queue")
-    page.click("#controls .needed")
+    page.click("#controls .alert-count")
     page.wait("power work", "#needs")
 
 
-def test_what_has_started_waits_no_longer_on_the_page(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_wait_reason_disappears_when_the_item_starts(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#queue")
     page.wait("sp-9", "#queue .reason")
     replica.run(PlaceWork("sp-9", "gpu-1", replica.live_state().peers["gpu-1"].incarnation))
@@ -139,7 +137,7 @@ def test_what_has_started_waits_no_longer_on_the_page(page: Page, url: str, repl
     assert "sp-9" not in page.text("#queue .reason")
 
 
-def test_things_are_explained_in_a_dialog_that_the_keyboard_opens_and_closes(page: Page, url: str) -> None:
+def test_dialog_opens_and_closes_with_the_keyboard(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait("sp-9", "#queue")
     page.run("document.querySelector('#queue a[href=\"#work/sp-9\"]').focus()")
@@ -149,7 +147,7 @@ def test_things_are_explained_in_a_dialog_that_the_keyboard_opens_and_closes(pag
     assert page.run("return document.querySelector('dialog[open]')") is None
     assert page.run("return document.activeElement.textContent") == "sp-9"
     page.open(f"{url}/#job/sp-0.1")
-    assert page.wait_for(f"{DIALOG} .empty"), "why there is no log"
+    assert page.wait_for(f"{DIALOG} .empty"), "the reason why the log is unavailable"
 
 
 def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None:
@@ -169,7 +167,7 @@ def test_a_dialog_opens_right_after_one_was_closed(page: Page, url: str) -> None
         page.wait(address.partition("/")[2], f"{DIALOG} h2")
 
 
-def test_a_log_grows_while_it_is_shown(page: Page, url: str, tmp_path: Path) -> None:
+def test_job_log_updates_while_the_dialog_is_open(page: Page, url: str, tmp_path: Path) -> None:
     log = JobDir(tmp_path, "sp-0.1", 1).path / "stdout.log"
     log.parent.mkdir(parents=True)
     log.write_text("game 1: <b>won</b>\n")
@@ -180,7 +178,7 @@ def test_a_log_grows_while_it_is_shown(page: Page, url: str, tmp_path: Path) -> 
     page.wait("game 2: lost", "dialog pre")
 
 
-def test_text_of_users_stays_text(page: Page, url: str, replica: MemoryReplica) -> None:
+def test_user_input_is_not_rendered_as_html(page: Page, url: str, replica: MemoryReplica) -> None:
     replica.run(
         DrainPeer(peer="gpu-1", drain=True, reason=MARKUP),
         AddWork(work="sp-m", work_type="selfplay", config=MARKUP[:64], params={MARKUP: MARKUP}, priority=90),
@@ -195,9 +193,7 @@ def test_text_of_users_stays_text(page: Page, url: str, replica: MemoryReplica) 
     assert "owned" not in page.browser.title
 
 
-def test_a_machine_says_why_it_idles_and_is_drained_and_put_back_with_a_reason(
-    page: Page, url: str, replica: MemoryReplica
-) -> None:
+def test_node_view_shows_idle_reason_and_can_drain_and_undrain(page: Page, url: str, replica: MemoryReplica) -> None:
     page.open(f"{url}/#machines")
     page.wait("gpu-1", "#machines")
     page.follow("#node/gpu-1")
@@ -212,33 +208,35 @@ def test_a_machine_says_why_it_idles_and_is_drained_and_put_back_with_a_reason(
     assert replica.machine.state.peers["gpu-1"].draining
     page.submit("disk replaced")
     page.press("ESCAPE")
-    page.until(lambda: "new disk" not in page.text("#node"), "the machine to be shown as undrained")
+    page.until(lambda: "new disk" not in page.text("#node"), "the node to be shown as undrained")
     assert not replica.machine.state.peers["gpu-1"].draining
     events = replica.live_state().events.values()
-    assert [one.detail["reason"] for one in events if one.kind == "PeerUndrained"] == ["disk replaced"]
+    assert [event.detail["reason"] for event in events if event.kind == "PeerUndrained"] == ["disk replaced"]
 
 
-def test_a_game_shows_its_generations_with_verdicts_and_gives_the_net_of_its_champion(
+def test_config_view_lists_generations_and_downloads_the_champion(
     page: Page, url: str, services: Services, replica: MemoryReplica
 ) -> None:
-    net = b"the weights of a net"
-    digest = sha256(net).hexdigest()
+    weights = b"model weights"
+    digest = sha256(weights).hexdigest()
     replica.tick(10_000)
     promote(replica, 2, "a2" * 32)
     promote(replica, 3, digest)
-    services.files.blobs.add(net)
+    services.files.blobs.add(weights)
     page.open(f"{url}/#config/{CONFIG}")
     page.wait("1,821 ± ", "h1")
     assert page.text("#config tr:has(.champion) a") == "g4"
-    page.run("URL.createObjectURL = (blob) => { blob.text().then((text) => { window.got = text }); return '#config' }")
+    page.run(
+        "URL.createObjectURL = (blob) => { blob.text().then((text) => { window.downloaded = text }); return '#config' }"
+    )
     page.click("#config .actions > button")
-    eventually(lambda: page.run("return window.got") == net.decode(), "the file")
+    eventually(lambda: page.run("return window.downloaded") == weights.decode(), "the model file to be downloaded")
 
 
-def test_a_token_is_asked_for_and_what_it_may_not_do_is_not_offered(
+def test_token_is_requested_and_forbidden_actions_are_hidden(
     page: Page, services: Services, replica: MemoryReplica
 ) -> None:
-    replica.run(CreateToken(name="looker", scope=Scope.READ, sha256=sha256(b"read-only-secret").hexdigest()))
+    replica.run(CreateToken(name="viewer", scope=Scope.READ, sha256=sha256(b"read-only-secret").hexdigest()))
     services.token = "root-secret-of-the-cluster"
     services.__post_init__()
     with served(create_app(services)) as url:
@@ -246,13 +244,13 @@ def test_a_token_is_asked_for_and_what_it_may_not_do_is_not_offered(
         page.wait_for('#standstill a[href="#token"]')
         page.type(f"{DIALOG} input[name=secret]", "wrong")
         page.press("ENTER")
-        page.wait_for(f"{DIALOG} .body > button")  # the dialog is back, and offers to forget the refused token
+        page.wait_for(f"{DIALOG} .body > button")  # The dialog reopens and offers to remove the rejected token.
         page.press("ESCAPE")
         page.follow("#token", "#standstill")
         page.type(f"{DIALOG} input[name=secret]", "read-only-secret")
         page.press("ENTER")
         page.wait_until_loaded()
-        assert "read" in page.wait("looker", "#controls")
+        assert "read" in page.wait("viewer", "#controls")
         page.follow("#queue", "nav")
         page.wait("sp-9", "#queue")
         assert not page.count('a[href="#pause"]')
@@ -266,7 +264,7 @@ def test_a_token_is_asked_for_and_what_it_may_not_do_is_not_offered(
 
 
 @pytest.mark.usefixtures("newest")
-def test_tournaments_tests_and_searches_appear_once_there_are_some(page: Page, url: str) -> None:
+def test_experiments_panel_lists_tournaments_ab_tests_and_searches(page: Page, url: str) -> None:
     page.open(f"{url}/#queue")
     page.wait_until_loaded()
     assert page.text("#experiments") == ""
@@ -279,8 +277,8 @@ def test_tournaments_tests_and_searches_appear_once_there_are_some(page: Page, u
     for path, body in bodies.items():
         httpx.post(f"{url}/{path}", json=body).raise_for_status()
     page.open(f"{url}/?again#queue")
-    shown = page.wait("weights", "#experiments")
-    assert "deeper" not in shown
+    panel_text = page.wait("weights", "#experiments")
+    assert "deeper" not in panel_text
     assert "random" in page.text('#experiments a[href="#abtest/deeper"]')
     page.follow("#tournament/cup")
     page.wait("heuristic", f"{DIALOG} table")

@@ -1,4 +1,4 @@
-"""A game against a model on the page: with the mouse, with the keyboard alone, and what is said where it cannot be."""
+"""Tests of playing against a model in the dashboard, by mouse and by keyboard, including errors."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ from tests.ringrift_cluster.api.conftest import CONFIG, works_here  # noqa: F401
 from tests.support.cluster import eventually
 from tests.support.served import served
 
-#: two players take cells in turn; whoever takes the last one wins, and a piece may also move on by one
+#: A two-player game. A move places a piece or moves one to a free cell, and the player who fills the last cell wins.
 PROGRAM = """
 import json, sys
 for line in sys.stdin:
     moves, cells = json.loads(line)["moves"], ["."] * 6
     for at, move in enumerate(moves):
         *source, target = map(int, move.split("-"))
-        for one in source:
-            cells[one] = "."
+        for cell in source:
+            cells[cell] = "."
         cells[target] = str(at % 2 + 1)
     player = str(len(moves) % 2 + 1)
     free = [at for at, sign in enumerate(cells) if sign == "."]
-    answer = {"board": ["".join(cells[:3]), "".join(cells[3:])], "player": int(player)}
+    response = {"board": ["".join(cells[:3]), "".join(cells[3:])], "player": int(player)}
     place = lambda at: [at // 3, at % 3]
     if free:
         possible = {str(at): [place(at)] for at in free}
         own = [at for at, sign in enumerate(cells) if sign == player]
         if len(free) > 2:
             possible |= {f"{a}-{b}": [place(a), place(b)] for a in own for b in free}
-        answer |= {"moves": possible, "choice": str(free[0]), "value": [0.6, 0.4], "policy": [[*place(free[0]), 1]]}
+        response |= {"moves": possible, "choice": str(free[0]), "value": [0.6, 0.4], "policy": [[*place(free[0]), 1]]}
     else:
-        answer["value"] = [float(player == "2"), float(player == "1")]
-    print(json.dumps(answer), flush=True)
+        response["value"] = [float(player == "2"), float(player == "1")]
+    print(json.dumps(response), flush=True)
 """
 
 
@@ -60,17 +60,17 @@ def url(tmp_path: Path, services: Services, works_here: None) -> Iterator[str]: 
     program.wait()
 
 
-def pieces(page: Page) -> int:
+def count_pieces(page: Page) -> int:
     return int(page.run("return document.querySelectorAll('.board .mark').length"))
 
 
 def wait_for_turn(page: Page, piece_count: int) -> list[float]:
-    """Wait until the user is to move on a board with so many pieces, and return the numbers of the status line."""
-    page.until(lambda: pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces")
+    """Wait for the user's turn on a board with `piece_count` pieces, and return the status line's numbers."""
+    page.until(lambda: count_pieces(page) == piece_count and page.count(".hit"), f"a turn with {piece_count} pieces")
     return page.numbers(".turn")
 
 
-def test_a_game_is_played_with_the_keyboard_alone(page: Page, url: str) -> None:
+def test_game_can_be_played_with_only_the_keyboard(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}")
     wait_for_turn(page, 0)
     page.press("ARROW_RIGHT")
@@ -82,12 +82,12 @@ def test_a_game_is_played_with_the_keyboard_alone(page: Page, url: str) -> None:
     for piece_count in (0, 2, 4):
         wait_for_turn(page, piece_count)
         page.press("ENTER")
-    eventually(lambda: pieces(page) == 6, "the end of the game")
+    eventually(lambda: count_pieces(page) == 6, "the end of the game")
     assert "g1" in page.text("h1"), "the winner"
     assert page.console_messages() == []
 
 
-def test_a_piece_moves_from_cell_to_cell_and_another_player_may_begin(page: Page, url: str) -> None:
+def test_two_click_moves_hints_and_undo_work_as_the_second_player(page: Page, url: str) -> None:
     page.open(f"{url}/#games/{CONFIG}")
     page.open(f"{url}/#play/{CONFIG}/g1")
     wait_for_turn(page, 0)
@@ -105,6 +105,6 @@ def test_a_piece_moves_from_cell_to_cell_and_another_player_may_begin(page: Page
     wait_for_turn(page, 3)
 
 
-def test_a_model_that_is_not_there_is_named(page: Page, url: str) -> None:
+def test_unknown_model_shows_an_error(page: Page, url: str) -> None:
     page.open(f"{url}/#play/{CONFIG}/g77")
     page.wait("g77", "main .bad")

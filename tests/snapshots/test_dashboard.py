@@ -20,22 +20,22 @@ VIEWS = ("strength", "branches", "games", "machines", "queue", f"config/{CONFIG}
 DIALOGS = ("pause", "token", "drain/gpu-1", f"keep/{DIGEST}", f"promote/{DIGEST}", f"test/{DIGEST}", f"cup/{CONFIG}")
 CONCLUSIONS = """
 const [done] = arguments
-const modules = ['champions', 'branches', 'standstill', 'reads'].map((name) => import(`./dashboard/${name}.js`))
-Promise.all(modules).then(([{ verdict }, { answer }, { standstill }, { seen }]) => {
+const modules = ['champions', 'branches', 'outage_banner', 'polling'].map((name) => import(`./dashboard/${name}.js`))
+Promise.all(modules).then(([{ progressHeading }, { branchesHeading }, { outageBanner }, { store }]) => {
   const game = (name, steps, gain) => ({ name, champion: steps > 0, steps: Array(steps), gain, sinceMs: 0 })
   const games = [[], [game('a', 0, 0)], [game('a', 1, 0)], [game('a', 2, 50)], [game('a', 2, 0)],
     [game('a', 2, 50), game('b', 2, 0)], [game('a', 2, 50), game('b', 2, 9)]]
   const branch = (verdict) => ({ readings: [{ about: 'settings', verdict }] })
   const branches = [[], [branch('worse'), branch('worse')], [branch('worse'), branch('undecided')]]
-  const outage = (heard, trouble) => {
-    const status = { node_id: 'v1', voters: ['v1', 'v2', 'v3'], voters_heard: heard, contact_age_ms: 0 }
-    Object.assign(seen, { status, trouble, voters: null, peers: null, heardMs: Date.now() })
-    const parts = standstill().flat().filter(Boolean)
+  const outage = (reachable, error) => {
+    const status = { node_id: 'v1', voters: ['v1', 'v2', 'v3'], voters_heard: reachable, contact_age_ms: 0 }
+    Object.assign(store, { status, error, voters: null, peers: null, lastResponseMs: Date.now() })
+    const parts = outageBanner().flat().filter(Boolean)
     return parts.flatMap((part) => (part.localName === 'ol' ? [...part.children] : part)).map((e) => e.textContent)
   }
   done([
-    ...games.map((list) => verdict(list, 3_600_000)), '',
-    ...branches.map((list) => answer(list, '')), '',
+    ...games.map((list) => progressHeading(list, 3_600_000)), '',
+    ...branches.map((list) => branchesHeading(list, '')), '',
     ...[[['v1']], [['v1', 'v2']], [[], {}], [[], { status: 401, message: 'DETAIL' }]].flatMap((c) => outage(...c)),
   ])
 })

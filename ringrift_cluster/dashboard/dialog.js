@@ -1,0 +1,122 @@
+// Shows the modal dialog that the URL fragment selects, such as #work/sp-1, #job/sp-1.1 or #history/games_per_hour.
+
+import { h, render } from "./dom.js";
+import { branchActionDialog } from "./branch_actions.js";
+import { abTestDialog } from "./experiments.js";
+import { tournamentDialog } from "./tournament.js";
+import { keepDialog, promoteDialog, startTournamentDialog, testDialog } from "./model_actions.js";
+import { drainDialog, jobDialog, workDialog } from "./work_dialogs.js";
+import { historyDialog } from "./history.js";
+import { decodeName, post, read, token } from "./api.js";
+import { invalidateCaches, store } from "./polling.js";
+
+const REFRESH_MS = 3_000;
+const dialog = document.getElementById("detail");
+let feedback = "";
+let refreshTimer = 0;
+
+/**
+ * Close the dialog and restore the view's URL immediately. The browser's "close" event may fire after the next click.
+ */
+function closeDialog() {
+  clearTimeout(refreshTimer);
+  feedback = "";
+  dialog.close();
+  dispatchEvent(new Event("closed"));
+}
+
+/**
+ * Create a form that submits an action, with a required reason and optional additional `fields`.
+ *
+ * `send` receives the reason and the field values. If it returns a URL fragment, the dashboard navigates there.
+ */
+export function actionForm(label, send, { danger = false, fields = [] } = {}) {
+  async function submit(event) {
+    event.preventDefault();
+    const form = event.target;
+    let nextAddress;
+    try {
+      nextAddress = await send(form.elements.reason.value, Object.fromEntries(new FormData(form)));
+      feedback = `${label} succeeded.`;
+      form.reset();
+    } catch (error) {
+      feedback = `${label} failed: ${error.message}`;
+    }
+    invalidateCaches();
+    dispatchEvent(new Event("poll"));
+    if (typeof nextAddress === "string") location.hash = nextAddress;
+    else await openDialog();
+  }
+  return h("form", { key: label, class: "action-form", onsubmit: submit },
+    fields,
+    h("input", { name: "reason", placeholder: "Reason", "aria-label": `${label}: reason`, maxlength: 200, required: true, autocomplete: "off" }),
+    h("button", { class: danger ? "danger" : null }, label));
+}
+
+async function tokenDialog() {
+  function submit(event) {
+    event.preventDefault();
+    token.set(event.target.elements.secret.value.trim());
+    event.target.reset();
+    invalidateCaches();
+    store.events = [];
+    store.notable = [];
+    closeDialog();
+    dispatchEvent(new Event("poll"));
+  }
+  return {
+    title: "API token",
+    body: [
+      h("p", null, "The dashboard sends the token to this node with every request, and discards it when you close the tab. Actions that the token does not permit are hidden."),
+      h("form", { class: "action-form", onsubmit: submit },
+        h("input", { name: "secret", type: "password", "aria-label": "Token", autocomplete: "off", autofocus: true, placeholder: "Token" }),
+        h("button", null, "Use token")),
+      token.get() && h("button", { onclick: () => { token.set(""); invalidateCaches(); closeDialog(); dispatchEvent(new Event("poll")); } }, "Remove token"),
+    ],
+  };
+}
+
+async function pauseDialog() {
+  const { paused, pause_reason: pauseReason } = await read("status");
+  const setPaused = (shouldPause) => (reason) => post("admin/pause", { paused: shouldPause, reason });
+  return {
+    title: paused ? "The cluster is paused" : "Pause the cluster",
+    body: [
+      h("p", null, paused ? `No new jobs are scheduled. Reason: ${pauseReason || "none given"}.` : "While the cluster is paused, no jobs are scheduled and no work items can be claimed. Running jobs continue."),
+      paused ? actionForm("Resume", setPaused(false)) : actionForm("Pause", setPaused(true)),
+    ],
+  };
+}
+
+const DIALOGS = { branch: branchActionDialog, drain: drainDialog, work: workDialog, job: jobDialog, promote: promoteDialog, keep: keepDialog, test: testDialog, cup: startTournamentDialog, abtest: abTestDialog, tournament: tournamentDialog, history: historyDialog, pause: pauseDialog, token: tokenDialog };
+
+/** Show the dialog that the URL selects, or close the dialog if the URL selects none. */
+export async function openDialog() {
+  clearTimeout(refreshTimer);
+  const address = location.hash;
+  const [, kind, name] = /^#(\w+)(?:\/(.+))?$/s.exec(address) ?? [];
+  if (!Object.hasOwn(DIALOGS, kind ?? "")) {
+    dialog.close();
+    return;
+  }
+  let content;
+  try {
+    content = await DIALOGS[kind](decodeName(name ?? ""), actionForm);
+  } catch (error) {
+    content = { title: decodeName(name ?? kind), body: [h("p", { class: "bad" }, error.message)] };
+  }
+  if (address !== location.hash) return;
+  const log = dialog.querySelector("pre");
+  const isScrolledToEnd = !log || log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
+  render(dialog,
+    h("header", { key: "head" }, h("h2", { id: "detail-title" }, content.title), h("button", { onclick: closeDialog, "aria-label": "Close" }, "×")),
+    h("div", { key: address, class: "body" }, feedback && h("p", { key: "feedback", role: "status", class: "feedback" }, feedback), content.body));
+  if (!dialog.open) dialog.showModal();
+  const updatedLog = dialog.querySelector("pre");
+  if (updatedLog && isScrolledToEnd) updatedLog.scrollTop = updatedLog.scrollHeight;
+  if (content.live) refreshTimer = setTimeout(() => (document.hidden ? (refreshTimer = setTimeout(openDialog, REFRESH_MS)) : openDialog()), REFRESH_MS);
+}
+
+dialog.addEventListener("cancel", closeDialog);
+dialog.addEventListener("click", (event) => event.target === dialog && closeDialog());
+addEventListener("hashchange", () => { feedback = ""; openDialog(); });

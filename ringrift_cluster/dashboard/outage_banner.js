@@ -1,0 +1,63 @@
+// The banner above the last known state, shown when the cluster has no leader or this node cannot be queried.
+
+import { h, withInlineCode } from "./dom.js";
+import { store } from "./polling.js";
+import { formatList, formatTime, pluralize } from "./text.js";
+
+const stepList = (...steps) => h("ol", { class: "steps" }, steps.filter(Boolean).map((step) => h("li", null, typeof step === "string" ? withInlineCode(step) : step)));
+
+/** Return links to the current view on up to six other nodes, voters first, based on the last known node list. */
+function otherNodeLinks() {
+  const { node_id: localNodeId, voters = [] } = store.status ?? {};
+  const peers = (store.peers?.peers ?? []).filter((peer) => peer.peer !== localNodeId && peer.status === "alive" && /^https?:/.test(peer.address));
+  peers.sort((a, b) => voters.includes(b.peer) - voters.includes(a.peer));
+  return peers.slice(0, 6).map((peer) => [h("a", { class: "button", href: `${peer.address}/${location.hash}` }, peer.peer), " "]);
+}
+
+function requestErrorBanner({ status, message }) {
+  const since = store.lastResponseMs ? ` (last status received: ${formatTime(store.lastResponseMs)})` : "";
+  const name = store.status?.node_id ?? "This node";
+  const links = otherNodeLinks();
+  if (status) return [h("h1", null, `${name} is returning errors${since}`), h("p", null, withInlineCode(message))];
+  return [
+    h("h1", null, `${name} is not responding${since}`),
+    stepList(
+      links.length > 0 && ["Open the dashboard on another node: ", links],
+      `Check that \`${location.host}\` is up and reachable from this browser, then restart its node. The cluster keeps running without this node.`,
+    ),
+  ];
+}
+
+function noLeaderBanner({ voters, voters_heard: reachableVoters }) {
+  const voterStates = store.voters?.voters ?? voters.map((name) => ({ node_id: name, state: reachableVoters.includes(name) ? "heard" : "silent" }));
+  const unreachable = voterStates.filter((voter) => voter.state === "silent").map((voter) => voter.node_id);
+  const missingForQuorum = Math.floor(voters.length / 2) + 1 - (voters.length - unreachable.length);
+  const since = formatTime(Math.min(store.lastLeaderMs || Infinity, Date.now() - Math.min(store.status.contact_age_ms, 1e11)));
+  if (missingForQuorum <= 0) {
+    return [
+      h("h1", null, `No leader has been elected since ${since}`),
+      stepList("A majority of the voters is reachable, so the election should finish within seconds.", "If no leader is elected, run `ringrift-node voters list` to check the progress of each voter."),
+    ];
+  }
+  return [
+    h("h1", null, `No leader since ${since}: ${formatList(unreachable)} ${unreachable.length === 1 ? "is" : "are"} unreachable`),
+    h("p", null, "Running jobs continue until their leases expire. No new jobs start, and the cluster accepts no writes."),
+    stepList(
+      `Restart ${formatList(unreachable)} with the existing data ${unreachable.length === 1 ? "directory" : "directories"}. The cluster recovers automatically once ${pluralize(missingForQuorum, "more voter is", "more voters are")} reachable.`,
+      "If the voters are already running, check that they can reach each other with `ringrift-node voters list`, which queries each voter.",
+      "If the voters' disks are permanently lost, run `ringrift-node raft recover` to recover the cluster from the Raft log of a surviving voter.",
+    ),
+  ];
+}
+
+/**
+ * Return the banner's heading, recovery steps and links, or null if this node responds and the cluster has a leader.
+ */
+export function outageBanner() {
+  const { status, error } = store;
+  if (error?.status === 401) {
+    return [h("h1", null, "This node requires an API token"), h("p", null, error.message, " ", h("a", { class: "button", href: "#token" }, "Enter a token"))];
+  }
+  const banner = error ? requestErrorBanner(error) : status && !status.leader_id ? noLeaderBanner(status) : null;
+  return banner && [banner, status && h("p", { class: "dim" }, `Showing the last known state, as of ${formatTime(error ? store.lastResponseMs : store.lastLeaderMs || Date.now())}.`)];
+}
