@@ -1,4 +1,4 @@
-"""What the policies make of the described fleet in virtual time."""
+"""Tests of the scheduling policies on a simulated fleet, in virtual time."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def after(hours: float, seed: int = 1) -> Simulation:
 
 
 def on_strong_gpus(simulation: Simulation, board: str) -> float:
-    """The part of a board's selfplay that got one of the strongest third of the GPUs."""
+    """Return the fraction of a board's selfplay that ran on the strongest third of the GPUs."""
     powers = sorted(card.power for card in simulation.cards.values())
     jobs = [job for job in simulation.fleet.state.jobs.values() if job.config.startswith(f"{board}_")]
     gpus = [uuid for job in jobs if job.work_type == "selfplay" for uuid in job.gpus]
@@ -38,7 +38,7 @@ def placed_jobs(simulation: Simulation) -> int:
 
 
 def consumer_cards(step_s: int, **jobs: object) -> Simulation:
-    """Twelve GPUs of two kinds, whose jobs behave as told."""
+    """Simulate twelve GPUs of two kinds with the given job behaviour."""
     description = read()
     description["machines"] = [m for m in description["machines"] if m["name"] in ("5090", "4090")]
     description["jobs"] |= jobs

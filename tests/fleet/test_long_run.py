@@ -1,4 +1,4 @@
-"""The first day of the long run, with a window that is small enough to fill several times."""
+"""Simulates the first day of the long run, with a window small enough to fill several times."""
 
 from __future__ import annotations
 

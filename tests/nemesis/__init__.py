@@ -1,4 +1,4 @@
-"""Real node processes in network namespaces, real faults, and a checker for what clients saw.
+"""Fault injection on real node processes in network namespaces, with a checker for the client history.
 
 python -m tests.nemesis [SCENARIO ...] [--seconds 15] [--seed 1]    (root; `make nemesis`)
 """

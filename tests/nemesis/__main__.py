@@ -1,4 +1,4 @@
-"""Run scenarios and say which broke what."""
+"""Runs fault scenarios and reports the invariants that each scenario violated."""
 
 from __future__ import annotations
 

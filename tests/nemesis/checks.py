@@ -1,4 +1,4 @@
-"""What must be true of a run, whatever happened in it."""
+"""Invariants that every run must satisfy, regardless of the injected faults."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Tables = dict[str, dict[str, Row]]
 
 
 def linearizable(history: History, tables: Tables, lease_s: float) -> Iterator[str]:
-    """Every key by itself; one sentence for each that nothing explains."""
+    """Check each key separately, and yield a message for each key that fails the linearizability check."""
     queue, register = QueueModel(lease_s), RegisterModel()
     for key, ops in sorted(told_by_the_end(history, tables).items()):
         verdict = check(ops, queue) if key.startswith("queue/") else check(ops, register)
@@ -27,9 +27,9 @@ def linearizable(history: History, tables: Tables, lease_s: float) -> Iterator[s
 
 
 def told_by_the_end(history: History, tables: Tables) -> dict[str, list[Op]]:
-    """The operations of each key, where the state at the end has the answers that nobody saw.
+    """Return the operations of each key, with missing responses inferred from the final state.
 
-    Without a majority hundreds stay without one, and each may have taken effect at any time, or never.
+    Without a quorum, hundreds of operations get no response, and each may have taken effect at any time or never.
     """
     ended_at = max((op.returned_at for op in history.ops if op.returned_at < math.inf), default=0.0)
     claims = {job["claim"]: job for job in tables["jobs"].values()}
@@ -54,7 +54,7 @@ def told_by_the_end(history: History, tables: Tables) -> dict[str, list[Op]]:
 
 
 def nothing_lost(history: History, tables: Tables) -> Iterator[str]:
-    """Everything acknowledged is in the state at the end."""
+    """Check that the final state contains every acknowledged write."""
     for op in history.acknowledged():
         work = tables["work"].get(op.args.get("work", ""))
         if op.kind == "add" and work is None:
@@ -73,7 +73,7 @@ def _completed_by(work: Row | None, op: Op) -> bool:
 
 
 def nothing_doubled(history: History, tables: Tables) -> Iterator[str]:
-    """Each item counts once in the totals, and each acknowledged change made a version of its own."""
+    """Check that each item counts once in the totals and that each acknowledged change created a distinct version."""
     completed = Counter(w["spec"]["config"] for w in tables["work"].values() if w["status"] == "completed")
     for config, total in tables["totals"].items():
         if total["games"] != GAMES * completed[config] or total["selfplay_jobs"] != completed[config]:
@@ -91,7 +91,7 @@ def nothing_doubled(history: History, tables: Tables) -> Iterator[str]:
 
 
 def fences_grow(history: History, tables: Tables) -> Iterator[str]:
-    """No fence is given twice, and a claim that began after another one ended has the larger one."""
+    """Check that fencing tokens are unique, and that a claim started after another finished has a larger token."""
     claims = [op for op in history.acknowledged() if op.kind == "claim" and op.output.get("work")]
     holders: dict[int, Op] = {}
     for op in claims:
@@ -115,12 +115,12 @@ def fences_grow(history: History, tables: Tables) -> Iterator[str]:
 
 
 def answered(history: History) -> Iterator[str]:
-    """A run without successful writes proves nothing."""
+    """Check that some writes succeeded, because a run without any proves nothing."""
     if not any(op.outcome is Outcome.OK for op in history.ops):
         yield "no operation was answered"
 
 
 def all_of(history: History, tables: Tables, lease_s: float) -> list[str]:
-    """Every violation; the tables are the state at the end, which `history` has read already."""
+    """Return all violations. `tables` is the final state, whose reads must already be in `history`."""
     found = [*answered(history), *nothing_lost(history, tables), *nothing_doubled(history, tables)]
     return [*found, *fences_grow(history, tables), *linearizable(history, tables, lease_s)]

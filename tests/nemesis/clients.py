@@ -1,7 +1,6 @@
-"""Clients that add, claim, renew, complete and read, and write down what they see.
+"""Clients that add, claim, renew, complete and read work items, and record the responses.
 
-Each operation goes to some node, and to another one when that does not answer, always under the same ids, until it is
-answered or its time is over.
+An operation is retried on other nodes with the same IDs until it gets a response or times out.
 """
 
 from __future__ import annotations
@@ -24,13 +23,13 @@ from tests.nemesis.history import History, Op, Outcome
 ATTEMPT_S = 2.0
 PATIENCE_S = 6.0
 WORKERS = 12
-#: keys in use at a time, and operations after which a key is left for a new one: longer than a lease lasts
+#: Number of keys in concurrent use, and operations after which a key is replaced. A key must outlast a lease.
 OPEN_KEYS, OPS_A_KEY = 6, 120
 PROBE_EVERY_S = 0.1
 WORK_TYPE = "selfplay"
-#: what every completion reports, so that the totals tell how often it counted
+#: Games reported by every completion, so that the totals show how many times a completion was counted.
 GAMES = 7
-#: answers that say that nothing was changed
+#: Error codes that guarantee that the request changed nothing.
 UNCHANGED = frozenset({"no_leader", "busy", "stale", "read_only", "halted", "not_ready", "too_many_waits"})
 
 _UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
@@ -38,32 +37,32 @@ _UNSENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 
 @dataclass(slots=True)
 class Reply:
-    """The last word on an operation."""
+    """The final response to an operation."""
 
     outcome: Outcome
     body: dict[str, Any]
-    #: the problem's code when it was refused
+    #: The error code, if the request was rejected.
     code: str = ""
 
 
 class Endpoints:
-    """How an operation reaches the cluster."""
+    """Sends operations to the nodes of the cluster."""
 
     def __init__(self, urls: dict[str, str], rng: random.Random, history: History, way_in: dict[str, Any]) -> None:
-        """`way_in` is what an HTTP client needs to be let in."""
+        """Initialize the endpoints. `way_in` holds the HTTP client's authentication options."""
         self._urls = urls
         self._names = list(urls)
         self._rng = rng
         self.history = history
         limits = httpx.Limits(max_connections=None, max_keepalive_connections=64)
         self.http = httpx.AsyncClient(limits=limits, **way_in)
-        #: answers that no document allows
+        #: Responses that the documentation does not allow.
         self.strange: list[str] = []
 
     async def ask(
         self, op: Op, method: str, path: str, body: object = None, *, request: str = "", patience_s: float = PATIENCE_S
     ) -> Reply:
-        """Send until answered; `op` learns how that went."""
+        """Retry a request until it gets a response, and record the attempts in `op`."""
         content = None if body is None else msgspec.json.encode(body)
         headers = {"content-type": "application/json"} | ({"request-id": request} if request else {})
         deadline = time.monotonic() + patience_s
@@ -111,7 +110,7 @@ class Endpoints:
         return Reply(Outcome.OK, {}, code)
 
     def close(self, op: Op, reply: Reply, output: dict[str, Any] | None = None) -> None:
-        """Write down how an operation ended."""
+        """Record the outcome of an operation."""
         op.outcome = reply.outcome
         if reply.outcome is Outcome.OK:
             op.output = {"refused": reply.code} if reply.code else (output or {})
@@ -129,7 +128,7 @@ class Held:
 
 
 class Key:
-    """One class of items, worked on by several clients at once."""
+    """One class of work items, which several clients use concurrently."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -142,7 +141,7 @@ class Key:
 
 
 class Clients:
-    """Everything that uses the cluster during a scenario."""
+    """All clients of the cluster during a scenario."""
 
     def __init__(self, urls: dict[str, str], seed: int, rate: float, way_in: dict[str, Any]) -> None:
         self._rng = random.Random(seed)
@@ -155,7 +154,7 @@ class Clients:
         self._probing: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
-        """Until `stop`."""
+        """Run the clients until `stop` is requested."""
         async with asyncio.TaskGroup() as group:
             for n in range(WORKERS):
                 group.create_task(self._work(f"c{n + 1}"))
@@ -211,7 +210,7 @@ class Clients:
     # The queue
 
     async def _add(self, client: str, key: Key) -> None:
-        """Half of the items are named by the request id alone."""
+        """Add an item. Half of the items are identified only by the request ID."""
         number = next(self._numbers)
         request = f"r{number}"
         named = self._rng.random() < 0.5
@@ -244,7 +243,7 @@ class Clients:
         if given:
             key.held.append(Held(given["work"], job, given["fence"]))
         elif op.unsure and reply.outcome is Outcome.OK:
-            # An empty claim is not remembered: the attempt that got lost may still arrive and take an item.
+            # An empty claim is not deduplicated, so a lost attempt may still arrive and claim an item.
             late = self.history.invoke(client, op.key, "claim", dict(op.args), op.invoked_at)
             late.node = "an earlier attempt"
 
@@ -274,7 +273,7 @@ class Clients:
         self.endpoints.close(op, reply, {"published": result.get("published"), "repeat": result.get("repeat", False)})
 
     async def _abandon(self, client: str, key: Key) -> None:
-        """Forget a job without a word; its lease has to run out. A late completion may still be tried."""
+        """Abandon a job without reporting it, so that its lease expires. A late completion may still be attempted."""
         held = self._rng.choice(key.held)
         key.held.remove(held)
         key.ended.append(held)
@@ -291,7 +290,7 @@ class Clients:
     # The register
 
     async def _write_setting(self, client: str, key: Key) -> None:
-        """Every value is new, so a change that took effect twice shows in the version."""
+        """Write a unique value, so that the version reveals a change that was applied twice."""
         value = f"{key.name}-{next(key.values)}"
         expected = self._rng.choice((-1, -1, key.version))
         op = self._begin(client, f"setting/{key.name}", "write-setting", value=value, expected=expected)
@@ -315,7 +314,7 @@ class Clients:
     # Availability
 
     async def _probe(self) -> None:
-        """A write every tenth of a second, whether or not the ones before it are answered."""
+        """Send a write every 0.1 s, without waiting for earlier responses."""
         while not self._stopping.is_set():
             number = next(self._numbers)
             work = f"p{number}"
@@ -328,14 +327,14 @@ class Clients:
 
 
 def seen_item(row: dict[str, Any] | None, job: dict[str, Any] | None) -> dict[str, Any]:
-    """An item as the queue's model reads it."""
+    """Convert an item to the representation that the queue model uses."""
     if row is None:
         return {"status": None, "grants": 0, "fence": 0}
     return {"status": row["status"], "grants": row.get("grants", 0), "fence": job["fence"] if job else 0}
 
 
 def final_reads(history: History, tables: dict[str, dict[str, Any]], now: float) -> None:
-    """What the state shows when all is over, as one more read of everything that clients used."""
+    """Record the final state as one more read of every key that the clients used."""
     items = {op.args["work"]: op.key for op in history.ops if op.kind == "add"}
     for work, key in items.items():
         row = tables["work"].get(work)

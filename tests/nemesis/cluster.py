@@ -1,4 +1,4 @@
-"""The cluster under test: each node a real process at its own place in the network."""
+"""The cluster under test, in which each node is a real process in its own network namespace."""
 
 from __future__ import annotations
 
@@ -20,17 +20,16 @@ from tests.nemesis.network import Network, mounted, unmount
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 HTTP_PORT, RAFT_PORT = 8770, 8771
-#: a lease is over this long after its last renewal: the shortest that the settings allow, so that claims that are
-#: abandoned come back while a scenario lasts
+#: Lease duration: the minimum that the settings allow, so that abandoned items are requeued during a scenario.
 LEASE_S = 5.2
-#: a voter hands its leadership over with less than 64 MiB left, so the mount holds a little more than that
+#: A voter transfers leadership when less than 64 MiB is free, so the mount must be larger than that.
 DISK_BYTES = 128 << 20
 WALL_CLOCK = Path(__file__).with_name("wall_clock.c")
 
 
 @dataclass
 class Hosts:
-    """What a scenario asks of its nodes' surroundings."""
+    """The host environment that a scenario requires for its nodes."""
 
     small_disks: bool = False
     own_clocks: bool = False
@@ -40,7 +39,7 @@ class Hosts:
 
 @dataclass
 class NemesisCluster(TestCluster):
-    """Voters and followers in the namespaces of a network; names are known before anything runs."""
+    """Voters and followers in network namespaces. Node names are assigned before any process starts."""
 
     __test__ = False
 
@@ -48,9 +47,9 @@ class NemesisCluster(TestCluster):
     cpu_slots: int = 0
     network: Network | None = None
     hosts: Hosts = field(default_factory=Hosts)
-    #: TLS and tokens; None: everything is open
+    #: TLS certificates and tokens. None disables authentication.
     credentials: Credentials | None = None
-    #: names of those that vote now
+    #: Names of the current voters.
     voting: list[str] = field(default_factory=list)
     #: followers that may become voters
     spares: tuple[str, ...] = ("f1", "f2")
@@ -98,7 +97,7 @@ class NemesisCluster(TestCluster):
             )
 
     def start(self) -> None:
-        """The voters first: what lets a follower in is made by them."""
+        """Start the nodes. Voters start first because they issue the followers' join token."""
         self.lay_out()
         for node in self.voter_nodes:
             node.start()
@@ -124,7 +123,7 @@ class NemesisCluster(TestCluster):
         return self.folder / f"{name}.clock"
 
     def set_clock(self, name: str, ahead_s: float) -> None:
-        """Let a node's wall clock show that much more than the machine's, from now on."""
+        """Set a node's wall clock `ahead_s` seconds ahead of the host's clock."""
         # Opened without truncation: the running process has it mapped.
         with self._clock_file(name).open("r+b" if self._clock_file(name).exists() else "wb") as file:
             file.write(struct.pack("=q", round(ahead_s * 1000)))

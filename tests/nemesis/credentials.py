@@ -1,4 +1,4 @@
-"""Certificates and tokens of one scenario: what a cluster beyond loopback has, and what each message then passes."""
+"""Certificates and tokens for a scenario, so that messages are authenticated as in a cluster beyond loopback."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from ringrift_cluster.security.secret_text import fresh_secret, hash_of
 from ringrift_cluster.security.tls import client_context
 from tests.support.cluster import NodeProcess
 
-#: wall clocks jump by more than a year, and a certificate is good for a span of the wall clock
+#: Certificates must remain valid when wall clocks jump by more than a year.
 DAYS_EACH_WAY = 1_000
 
 
 class Credentials:
-    """An authority, a root token for the voters, one for the clients, and one that lets followers in."""
+    """A certificate authority, the voters' root token, a client token and a join token for followers."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -38,7 +38,9 @@ class Credentials:
         return self._write(name, fresh_secret().encode())
 
     def flags(self, name: str, host: str, *, votes: bool) -> tuple[str, ...]:
-        """`votes` is for voters and those that may become voters: a voter's certificate and the root token."""
+        """Return a node's flags. Set `votes` for current and future voters, which get a voter certificate and the root
+        token.
+        """
         pair = issue(self._authority, name, votes, [host], self._born, 2 * DAYS_EACH_WAY)
         cert, key = self._write(f"{name}.crt", pair.cert), self._write(f"{name}.key", pair.key)
         files = ("--tls-ca", str(self._ca), "--tls-cert", str(cert), "--tls-key", str(key))
@@ -46,7 +48,7 @@ class Credentials:
         return (*files, *token)
 
     def let_in(self, leader: NodeProcess) -> None:
-        """Make the token with which the followers join, and the clients' own, which takes the root token's place."""
+        """Create the followers' join token and the client token, which clients then use instead of the root token."""
         for name, scope, secret in (
             ("followers", "join", self._join_file.read_text()),
             ("clients", "admin", clients := fresh_secret()),

@@ -1,6 +1,6 @@
-"""What goes wrong, one function a fault. Each does it, waits, and puts it right again.
+"""Fault injectors. Each function injects one fault, waits, and then repairs the fault.
 
-A node that one fault has in hand is left alone by the others, so that they can run side by side.
+A fault reserves the nodes that it affects, so that several faults can run concurrently.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ BACK_S = 20.0
 
 @dataclass(slots=True)
 class FaultRecord:
-    """One fault that was made: when, which, and what exactly."""
+    """The name, details and duration of an injected fault."""
 
     fault: str
     detail: str
@@ -39,13 +39,13 @@ class FaultRecord:
 
 @dataclass
 class FaultContext:
-    """What a fault has to work with."""
+    """The cluster, network and shared state available to fault injectors."""
 
     cluster: NemesisCluster
     network: Network
     rng: random.Random
     http: httpx.AsyncClient
-    #: faults that must not happen, found by the faults themselves
+    #: Invariant violations that the fault injectors detected.
     broken: list[str] = field(default_factory=list)
     marks: list[FaultRecord] = field(default_factory=list)
     _taken: set[str] = field(default_factory=set)
@@ -80,7 +80,7 @@ class FaultContext:
         return {*self.cluster.nodes, CLIENTS}
 
     async def leader(self, *, free_only: bool = True) -> NodeProcess | None:
-        """Who says that it leads, in the highest term; None when nobody does or another fault has it."""
+        """Return the leader with the highest term, or None if there is none or another fault has reserved it."""
 
         async def term(node: NodeProcess) -> int:
             try:
@@ -98,16 +98,16 @@ class FaultContext:
         return asked[terms.index(best)] if best >= 0 else None
 
     async def victim(self, *, leader: bool) -> NodeProcess | None:
-        """A free voter, or the leader if it is free."""
+        """Choose an unreserved voter, or the leader if it is unreserved."""
         if leader:
             return await self.leader()
         free = self.free(self.voters)
         return self.rng.choice(free) if free else None
 
     async def back(self, *nodes: NodeProcess) -> None:
-        """Wait until started nodes take part again, so that the next fault does not meet a crippled cluster.
+        """Wait until restarted nodes are ready, so that the next fault does not start on a degraded cluster.
 
-        Without a majority (another fault's doing) nobody does, so this ends some time.
+        The wait has a timeout, because no node becomes ready while another fault prevents a quorum.
         """
         deadline = time.monotonic() + BACK_S
         for node in nodes:
@@ -132,7 +132,7 @@ Fault = Callable[[FaultContext], Awaitable[None]]
 
 
 async def kill_one(context: FaultContext) -> None:
-    """SIGKILL of any node, voter or follower."""
+    """Send SIGKILL to a random voter or follower."""
     free = context.free(list(context.cluster.nodes.values()))
     if free:
         await _kill(context, "kill-one", context.rng.choice(free))
@@ -154,7 +154,7 @@ async def _kill(context: FaultContext, fault: str, node: NodeProcess) -> None:
 
 
 async def kill_all(context: FaultContext) -> None:
-    """SIGKILL of every voter at one moment; they come back in any order."""
+    """Send SIGKILL to all voters simultaneously, and restart them in random order."""
     voters = context.free(context.voters)
     with context.take(*voters):
         with context.mark("kill-all", f"{len(voters)} voters"):
@@ -168,7 +168,7 @@ async def kill_all(context: FaultContext) -> None:
 
 
 async def kill_in_snapshot(context: FaultContext) -> None:
-    """SIGKILL while a snapshot is written, renamed, or the log behind it is dropped."""
+    """Send SIGKILL while a node writes or renames a snapshot, or truncates the log after a snapshot."""
     node = await context.victim(leader=context.rng.random() < 0.3)
     if node is None:
         return
@@ -184,7 +184,7 @@ async def kill_in_snapshot(context: FaultContext) -> None:
 
 
 def _snapshot_begins(folder: Path, patience_s: float) -> bool:
-    """Wait for an unfinished snapshot file. Polled, since it is there for milliseconds only."""
+    """Poll for a temporary snapshot file, which exists for only a few milliseconds."""
     deadline = time.monotonic() + patience_s
     while time.monotonic() < deadline:
         with contextlib.suppress(FileNotFoundError):
@@ -201,7 +201,7 @@ async def pause_leader(context: FaultContext) -> None:
 
 
 async def pause_some(context: FaultContext) -> None:
-    """SIGSTOP of any nodes, perhaps of a majority."""
+    """Send SIGSTOP to random nodes, possibly a majority."""
     free = context.free(list(context.cluster.nodes.values()))
     if free:
         await _stop(context, "pause-some", context.rng.sample(free, context.rng.randint(1, (len(free) + 1) // 2)))
@@ -221,7 +221,7 @@ async def _stop(context: FaultContext, fault: str, nodes: list[NodeProcess]) -> 
 
 
 async def isolate_leader(context: FaultContext) -> None:
-    """The leader hears nobody and nobody hears it."""
+    """Block all traffic to and from the leader."""
     leader = await context.leader()
     if leader is not None:
         with (
@@ -232,7 +232,7 @@ async def isolate_leader(context: FaultContext) -> None:
 
 
 async def partition(context: FaultContext) -> None:
-    """Two halves of everything, drawn at random; clients are on one side."""
+    """Split the nodes into two random groups, with the clients in one of the groups."""
     names = sorted(context.everybody)
     left = set(context.rng.sample(names, context.rng.randint(1, len(names) - 1)))
     with context.network.rules(between(left, set(names) - left)), context.mark("partition", " ".join(sorted(left))):
@@ -240,7 +240,7 @@ async def partition(context: FaultContext) -> None:
 
 
 async def one_way(context: FaultContext) -> None:
-    """A voter that is heard but hears no other voter, or the other way round."""
+    """Block a voter's traffic with the other voters in one direction."""
     node = await context.victim(leader=context.rng.random() < 0.6)
     if node is None:
         return
@@ -252,7 +252,7 @@ async def one_way(context: FaultContext) -> None:
 
 
 async def bridge(context: FaultContext) -> None:
-    """Two groups of voters that only one voter sees both of."""
+    """Split the voters into two groups, with one voter that can reach both groups."""
     names = [v.name for v in context.voters]
     context.rng.shuffle(names)
     middle, rest = names[0], names[1:]
@@ -262,7 +262,7 @@ async def bridge(context: FaultContext) -> None:
 
 
 async def lossy(context: FaultContext) -> None:
-    """Frames get lost everywhere."""
+    """Drop frames at random on all links."""
     loss = context.rng.choice((0.02, 0.1, 0.25))
     names = context.everybody
     with context.network.rules(between(names, names, Rule(loss=loss))), context.mark("lossy", f"{loss:.0%}"):
@@ -270,7 +270,7 @@ async def lossy(context: FaultContext) -> None:
 
 
 async def slow(context: FaultContext) -> None:
-    """Frames are late and overtake each other."""
+    """Delay and reorder frames."""
     delay_ms = context.rng.choice((10.0, 50.0, 150.0))
     names = set(context.cluster.nodes)
     rule = Rule(delay_ms=delay_ms, jitter_ms=delay_ms / 2)
@@ -279,7 +279,7 @@ async def slow(context: FaultContext) -> None:
 
 
 async def flapping(context: FaultContext) -> None:
-    """One pair of voters loses and finds each other many times."""
+    """Repeatedly cut and restore the link between two voters."""
     pair = context.rng.sample([v.name for v in context.voters], 2)
     with context.mark("flapping", " ".join(pair)):
         for _ in range(8):
@@ -292,7 +292,7 @@ async def flapping(context: FaultContext) -> None:
 
 
 async def full_disk(context: FaultContext) -> None:
-    """A voter's disk fills up: to below its reserve, or to the last byte. Then there is room again."""
+    """Fill a voter's disk completely or to below its reserve, and then free the space."""
     node = await context.victim(leader=context.rng.random() < 0.6)
     if node is None:
         return
@@ -309,7 +309,7 @@ async def full_disk(context: FaultContext) -> None:
 
 
 async def clock_jump(context: FaultContext) -> None:
-    """Wall clocks of some nodes jump by seconds, hours or years, forwards or back."""
+    """Move the wall clocks of some nodes forward or back by seconds, hours or years."""
     nodes = list(context.cluster.nodes)
     jumped = context.rng.sample(nodes, context.rng.randint(1, len(nodes)))
     with context.mark("clock-jump", " ".join(jumped)):
@@ -320,7 +320,7 @@ async def clock_jump(context: FaultContext) -> None:
 
 
 async def wiped_disk(context: FaultContext) -> None:
-    """A voter comes back without its disk. It must not make a majority; then its disk is found again."""
+    """Restart a voter with an empty disk, check that it does not count toward a quorum, and restore the disk."""
     node = await context.victim(leader=context.rng.random() < 0.5)
     if node is None:
         return
@@ -338,7 +338,7 @@ async def wiped_disk(context: FaultContext) -> None:
             for other in down:
                 other.kill()
             mark.detail += f" with {' '.join(o.name for o in down)} down"
-            # Requests that were on their way when the majority was lost may still be answered by it.
+            # Requests that were in flight when the quorum was lost may still be committed.
             await asyncio.sleep(1.0)
             before = await _commits(context)
             await context.pause(4.0, 5.0)
@@ -358,7 +358,7 @@ async def wiped_disk(context: FaultContext) -> None:
 
 
 async def _commits(context: FaultContext) -> int:
-    """The highest commit index that a node tells."""
+    """Return the highest commit index that a voter reports."""
 
     async def commit(node: NodeProcess) -> int:
         try:

@@ -1,4 +1,4 @@
-"""What clients asked for and what they saw: the evidence that the checker judges."""
+"""The history of client requests and responses, which is the input of the checker."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from typing import Any
 
 
 class Outcome(StrEnum):
-    #: an answer came: the operation took effect, or changed nothing and said why, between its two times
+    #: A response arrived. Between invocation and response, the operation took effect or was rejected with a reason.
     OK = "ok"
-    #: certainly nothing was changed
+    #: The operation definitely changed nothing.
     FAIL = "fail"
-    #: it may take effect at any time after its start, or never
+    #: The operation may take effect at any time after its invocation, or never.
     INFO = "info"
 
 
 @dataclass(slots=True)
 class Op:
-    """One operation of one client, all its attempts together. Times are monotonic seconds."""
+    """One client operation, including all its attempts. Times are monotonic seconds."""
 
     number: int
     client: str
-    #: operations on different keys do not touch each other
+    #: Operations on different keys are independent.
     key: str
     kind: str
     args: dict[str, Any]
     invoked_at: float
-    #: infinite until an answer came
+    #: Infinite until a response arrives.
     returned_at: float = math.inf
     outcome: Outcome = Outcome.INFO
     output: dict[str, Any] = field(default_factory=dict)
@@ -63,7 +63,7 @@ class History:
         return op
 
     def by_key(self) -> dict[str, list[Op]]:
-        """What the checker has to fit together; operations that certainly changed nothing are left out."""
+        """Group the operations by key for the checker, omitting those that definitely changed nothing."""
         keys: dict[str, list[Op]] = {}
         for op in self.ops:
             if op.outcome is not Outcome.FAIL:
@@ -71,7 +71,7 @@ class History:
         return keys
 
     def acknowledged(self) -> Iterator[Op]:
-        """Writes that were answered well."""
+        """Yield the writes that received a successful response."""
         return (op for op in self.ops if op.outcome is Outcome.OK and op.writes and "refused" not in op.output)
 
     def write(self, path: Path) -> None:

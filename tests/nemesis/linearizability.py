@@ -1,8 +1,8 @@
-"""Is there an order of the operations of one key in which each of them makes sense?
+"""Checks whether the operations on one key are linearizable.
 
-The search of Wing and Gong ("Testing and verifying concurrent objects", 1993): take any operation that began before
-every other one had ended, let the model say whether its answer fits, go on; on a dead end try another. With Lowe's
-memory ("Testing for linearizability", 2017): the set of operations taken and the state reached are visited once.
+Uses the search of Wing and Gong ("Testing and verifying concurrent objects", 1993): choose an operation that started
+before every remaining operation finished, validate its response against the model, and backtrack at a dead end. Lowe's
+memoization ("Testing for linearizability", 2017) visits each pair of operation set and state only once.
 """
 
 from __future__ import annotations
@@ -16,27 +16,27 @@ from tests.nemesis.history import Op
 
 S = TypeVar("S", bound=Hashable)
 
-#: a key that needs more is reported as undecided
+#: A key whose search needs more states than this is reported as undecided.
 MAX_STATES = 1_000_000
 
 
 class Model(Protocol[S]):
-    """What one key is, one operation after another."""
+    """The sequential specification of one key."""
 
     @property
     def initial(self) -> S: ...
 
     def step(self, state: S, op: Op, earliest: float, latest: float) -> Iterable[S]:
-        """The states after `op`, none when its answer does not fit.
+        """Return the possible states after `op`, or no states if its response is inconsistent with `state`.
 
-        It takes effect somewhere within [earliest, latest] (seconds). More than one state is possible when its answer
-        was not seen.
+        The operation takes effect within [earliest, latest] (seconds). An operation without a response can lead to
+        several states.
         """
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`order` is a linearization when there is one, else the longest beginning of one that was found."""
+    """The result of a check. `order` is a linearization if one exists, otherwise the longest valid prefix found."""
 
     ok: bool
     states: int
@@ -45,7 +45,7 @@ class Verdict:
 
 
 def check(ops: Sequence[Op], model: Model[S], max_states: int = MAX_STATES) -> Verdict:
-    """Judge the operations of one key; those without an answer may take effect later or never."""
+    """Check the operations on one key. Operations without a response may take effect later or never."""
     ops = sorted(ops, key=lambda op: op.invoked_at)
     every = (1 << len(ops)) - 1
     needed = sum(1 << n for n, op in enumerate(ops) if op.returned_at < math.inf)
@@ -65,14 +65,15 @@ def check(ops: Sequence[Op], model: Model[S], max_states: int = MAX_STATES) -> V
         if len(path) > len(best):
             best, best_state = path, state
         next_ops, latest = _next(ops, every & ~done)
-        # Sorted by their beginning: the last one taken began last, and what comes next comes after that.
+        # Operations are sorted by start time, so the highest bit is the latest start. The next operation takes effect
+        # after that time.
         newest = ops[done.bit_length() - 1].invoked_at if done else -math.inf
         able = {n if op.returned_at < math.inf else _unanswered(op): (n, op) for n, op in reversed(next_ops)}
         for n, op in sorted(able.values(), key=lambda entry: -entry[1].returned_at):
             stack.extend(
                 (done | 1 << n, after, (*path, n))
                 for after in model.step(state, op, max(newest, op.invoked_at), latest)
-                # Without an answer and without an effect, "never" explains it as well.
+                # An operation with no response and no effect is equivalent to one that never ran, so it is skipped.
                 if op.returned_at < math.inf or after != state
             )
     taken = set(best)
@@ -87,10 +88,10 @@ def check(ops: Sequence[Op], model: Model[S], max_states: int = MAX_STATES) -> V
 
 
 def _next(ops: Sequence[Op], left: int) -> tuple[list[tuple[int, Op]], float]:
-    """The operations that may come next, of those whose bits are left, and when one of them does at the latest.
+    """Return the candidates for the next operation among the bits in `left`, and the latest time it can take effect.
 
-    That is before the first answer that is still to be explained. They are sorted by their beginning, so none that
-    follows the first one that began later can come next, nor have an earlier answer.
+    That time is the earliest response among the remaining operations. Operations are sorted by start time, so the scan
+    can stop at the first operation that started after it.
     """
     found: list[tuple[int, Op]] = []
     latest = math.inf
@@ -105,5 +106,5 @@ def _next(ops: Sequence[Op], left: int) -> tuple[list[tuple[int, Op]], float]:
 
 
 def _unanswered(op: Op) -> Hashable:
-    """Equal for operations that can take each other's place, so that only the first of them is tried."""
+    """Return a key that is equal for interchangeable operations, so that the search tries only the first of them."""
     return op.kind, *((name, value) for name, value in sorted(op.args.items()) if name != "claim")

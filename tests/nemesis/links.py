@@ -1,4 +1,4 @@
-"""What a frame from one node to another meets: nothing, loss, delay, or a cut. Pure."""
+"""Pure rules that determine whether a frame between two nodes is delivered, dropped or delayed."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ Link = tuple[str, str]
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """`loss` is the share of frames dropped; 1 is a cut. Delays may reorder frames.
+    """The faults on one link. `loss` is the fraction of frames dropped (1 cuts the link). Delays may reorder frames.
 
-    Where it is `shut`, no connection can be begun in this direction, as with NAT; those of the other one work.
+    `shut` blocks new connections in this direction, as NAT does. Connections opened from the other side still work.
     """
 
     loss: float = 0.0
@@ -23,7 +23,7 @@ class Rule:
     shut: bool = False
 
     def over(self, other: Rule) -> Rule:
-        """Both at once."""
+        """Combine this rule with another rule."""
         loss = 1 - (1 - self.loss) * (1 - other.loss)
         delay_ms, jitter_ms = self.delay_ms + other.delay_ms, self.jitter_ms + other.jitter_ms
         return Rule(loss, delay_ms, jitter_ms, self.shut or other.shut)
@@ -35,19 +35,19 @@ Rules = Mapping[Link, Rule]
 
 
 def between(one: Iterable[str], other: Iterable[str], rule: Rule = CUT) -> dict[Link, Rule]:
-    """Both directions between two groups."""
+    """Apply a rule in both directions between two groups."""
     others = list(other)
     return {link: rule for a in one for b in others if a != b for link in ((a, b), (b, a))}
 
 
 def towards(source: Iterable[str], target: Iterable[str], rule: Rule = CUT) -> dict[Link, Rule]:
-    """One direction only."""
+    """Apply a rule in one direction only."""
     targets = list(target)
     return {(a, b): rule for a in source for b in targets if a != b}
 
 
 def merged(layers: Iterable[Rules]) -> dict[Link, Rule]:
-    """Several faults at one time."""
+    """Combine the rules of concurrent faults."""
     together: dict[Link, Rule] = {}
     for layer in layers:
         for link, rule in layer.items():
@@ -56,7 +56,7 @@ def merged(layers: Iterable[Rules]) -> dict[Link, Rule]:
 
 
 def encode(rules: Rules) -> str:
-    """One line for the switch."""
+    """Encode the rules as one input line for the switch."""
     return json.dumps([[*link, asdict(rule)] for link, rule in rules.items()])
 
 
@@ -65,7 +65,7 @@ def decode(line: str) -> dict[Link, Rule]:
 
 
 def begins_connection(frame: bytes) -> bool:
-    """Whether an Ethernet frame asks for a new TCP connection over IPv4."""
+    """Return whether an Ethernet frame opens a TCP connection over IPv4."""
     if len(frame) < 54 or frame[12:14] != b"\x08\x00" or frame[23] != 6:
         return False
     flags = frame[14 + 4 * (frame[14] & 0x0F) + 13]

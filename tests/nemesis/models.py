@@ -1,6 +1,6 @@
-"""What a queue of work items and a versioned setting do, as the checker understands them.
+"""Sequential models of the work queue and of a versioned setting, for the linearizability checker.
 
-Nothing here is shared with the product's state machine: two implementations of the same promises.
+The models share no code with the product's state machine; they implement the same guarantees independently.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from typing import NamedTuple
 
 from tests.nemesis.history import Op, Outcome
 
-#: a lease may seem this much shorter than it is: the log keeps whole milliseconds
+#: A lease may appear this much shorter than it is, because the Raft log stores whole milliseconds.
 ROUNDING_S = 0.01
 PENDING, CLAIMED, RUNNING, COMPLETED = "pending", "claimed", "running", "completed"
 LIVE = (CLAIMED, RUNNING)
-#: the fence of a claim whose answer nobody saw
+#: Placeholder fencing token for a claim whose response was lost.
 UNSEEN = -1
 
 
 class Item(NamedTuple):
     name: str
     phase: str = PENDING
-    #: how often it was given to somebody; numbers its jobs
+    #: Number of times the item was claimed, which also numbers its jobs.
     grants: int = 0
-    #: of the last grant; no fence comes twice, and later ones are larger
+    #: Fencing token of the last claim. Tokens are strictly increasing.
     fence: int = 0
-    #: no lease of it was renewed before that, seconds
+    #: Lower bound on the time of the last lease renewal, in seconds.
     renewed_at: float = -math.inf
 
 
@@ -62,7 +62,7 @@ class QueueModel:
     def _add(self, state: Queue, op: Op, seen: dict[str, object] | None) -> Iterator[Queue]:
         name = op.args["work"]
         known = any(item.name == name for item in state)
-        # An earlier attempt of the same operation may be what it repeats.
+        # The response may report a duplicate of an earlier attempt of the same operation.
         if seen is None or op.unsure or bool(seen["repeat"]) == known:
             yield state if known else (*state, Item(name))
 
@@ -128,7 +128,7 @@ class QueueModel:
         if seen["grants"] != item.grants:
             return
         if seen["status"] == item.phase and (item.phase == PENDING or item.fence in (seen["fence"], UNSEEN)):
-            # A claim whose answer was lost shows its fence here.
+            # This read reveals the fencing token of a claim whose response was lost.
             yield _put(state, item if item.phase == PENDING else item._replace(fence=seen["fence"]))
         elif seen["status"] == PENDING and self._may_lapse(item, latest):
             yield _put(state, item._replace(phase=PENDING))
@@ -163,7 +163,7 @@ class Register(NamedTuple):
 
 
 class RegisterModel:
-    """A value whose version grows by one with each change, and changes that ask for a version."""
+    """A versioned value with compare-and-set writes. Each change increments the version."""
 
     initial = Register()
 

@@ -1,7 +1,7 @@
-"""One network namespace for each node and one for the clients, plugged into a switch of our own.
+"""One network namespace for each node and one for the clients, connected by a user-space switch.
 
-Everything is named after this process (`rrn-PID-...`), so what a crashed run left is known and swept at the next start.
-The machine's own network is not touched: interfaces are made inside the namespaces.
+Resource names contain the process ID (`rrn-PID-...`), so the next run can remove the leftovers of a crashed run.
+Interfaces are created inside the namespaces, so the host's network is unaffected.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def missing() -> str:
-    """Why this machine cannot run it; empty when it can."""
+    """Return the reason why this machine cannot run the tests, or an empty string if it can."""
     if os.geteuid() != 0:
         return "it needs root, for network namespaces"
     for tool in ("ip", "nsenter", "mount"):
@@ -49,7 +49,7 @@ def missing() -> str:
 
 
 def sweep() -> None:
-    """Take away what runs that are over left behind: processes in their namespaces, namespaces, mounts."""
+    """Remove the processes, namespaces and mounts that finished runs left behind."""
     for name in sorted(p.name for p in NETNS.iterdir()) if NETNS.is_dir() else []:
         if (found := re.match(rf"^{PREFIX}-(\d+)-", name)) and not _alive(int(found[1])):
             _remove(name)
@@ -60,7 +60,7 @@ def sweep() -> None:
 
 
 def _alive(pid: int) -> bool:
-    """Whether that process is (still) a run of ours."""
+    """Return whether the process is a running nemesis test."""
     if pid == os.getpid():
         return False
     with contextlib.suppress(OSError):
@@ -71,7 +71,7 @@ def _alive(pid: int) -> bool:
 
 def _remove(namespace: str) -> None:
     for pid in _run("ip", "netns", "pids", namespace, check=False).stdout.split():
-        # The clients' namespace holds this very process.
+        # The current process is itself in the clients' namespace.
         if int(pid) != os.getpid():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), signal.SIGKILL)
@@ -83,9 +83,9 @@ def _run(*command: str, check: bool = True) -> subprocess.CompletedProcess[str]:
 
 
 class Network:
-    """The wires of one scenario; use it as a context.
+    """A context manager for the network of one scenario.
 
-    The thread that enters it moves into the clients' namespace for good, and what it starts later with it.
+    The thread that enters the context moves permanently into the clients' namespace, as does anything it starts later.
     """
 
     def __init__(self, names: Sequence[str], seed: int) -> None:
@@ -99,7 +99,7 @@ class Network:
         return f"{SUBNET}.{self._numbers[name]}"
 
     def launcher(self, name: str) -> tuple[str, ...]:
-        """What stands before a command that is to run at a node's place."""
+        """Return the command prefix that runs a command in a node's namespace."""
         return ("nsenter", f"--net={NETNS / _namespace(name)}")
 
     def __enter__(self) -> Self:
@@ -117,7 +117,7 @@ class Network:
 
     @contextlib.contextmanager
     def rules(self, rules: Rules) -> Iterator[None]:
-        """These rules on top of those of other faults, for the time of the context."""
+        """Apply these rules in addition to those of other faults, for the duration of the context."""
         self._next += 1
         key = self._next
         self._layers[key] = rules
@@ -151,8 +151,8 @@ class Network:
                 f"link set eth0 address {self._mac(name)}",
                 f"address add {self.address(name)}/24 dev eth0",
                 "link set eth0 up",
-                # A partition loses frames and nothing else: without these, whoever asks for an address that does not
-                # answer is told so at once.
+                # A partition must only drop frames. Without these entries, connecting to an unreachable address fails
+                # immediately.
                 *(
                     f"neigh replace {self.address(o)} lladdr {self._mac(o)} dev eth0"
                     for o in self._numbers
@@ -197,7 +197,7 @@ def _namespace(name: str) -> str:
 
 
 def mounted(folder: Path, size_bytes: int) -> None:
-    """A small file system of its own in memory, until `unmount`."""
+    """Mount a small in-memory file system on `folder`. Use `unmount` to remove it."""
     folder.mkdir(parents=True)
     source = f"{PREFIX}-{os.getpid()}"
     _run("mount", "-t", "tmpfs", "-o", f"size={size_bytes},mode=700", source, str(folder))
@@ -206,5 +206,5 @@ def mounted(folder: Path, size_bytes: int) -> None:
 def unmount(folder: Path) -> None:
     deadline = time.monotonic() + 5.0
     while _run("umount", str(folder), check=False).returncode and time.monotonic() < deadline:
-        time.sleep(0.1)  # a process that was killed a moment ago still holds it
+        time.sleep(0.1)  # A recently killed process still holds the mount.
     _run("umount", "--lazy", str(folder), check=False)

@@ -1,4 +1,4 @@
-"""How long the cluster took no write, and the table that a run ends with."""
+"""Measures write unavailability and formats the summary table of a run."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from tests.nemesis.history import History, Outcome
 
 
 def longest_gap(history: History, began_at: float, ended_at: float) -> float:
-    """Seconds of the longest time within a span in which no write was acknowledged."""
+    """Return the longest interval, in seconds, without an acknowledged write between the two times."""
     times = sorted(op.returned_at for op in history.acknowledged() if began_at < op.returned_at < ended_at)
     edges = [began_at, *times, ended_at]
     return max(later - earlier for earlier, later in itertools.pairwise(edges))
 
 
 def recoveries(history: History, marks: Sequence[FaultRecord], ended_at: float) -> dict[str, list[float]]:
-    """By fault: seconds from each to the answer of the first write that began after it."""
+    """Return, by fault, the seconds from each fault to the response to the first write that started after it."""
     writes = sorted((op.returned_at, op.invoked_at) for op in history.acknowledged())
     found: dict[str, list[float]] = {}
     for mark in marks:
@@ -31,7 +31,7 @@ def recoveries(history: History, marks: Sequence[FaultRecord], ended_at: float) 
 
 @dataclass(slots=True)
 class Result:
-    """One scenario's outcome; `violations` is empty when all is well."""
+    """The outcome of one scenario. `violations` is empty if the scenario passed."""
 
     scenario: str
     seed: int
@@ -53,11 +53,11 @@ class Result:
 def summed_up(
     name: str, seed: int, history: History, marks: Sequence[FaultRecord], began_at: float, ended_at: float
 ) -> Result:
-    """The figures of a run; violations are added by whoever checked it."""
+    """Compute the statistics of a run. The caller adds the violations."""
     outcomes = [op.outcome for op in history.ops if op.client != "end"]
     gaps: dict[str, float] = {}
     for mark in marks:
-        # What a fault costs may show after its end; the next fault's start bounds it.
+        # A fault may affect availability after it ends, so measure until the next fault starts.
         following = min((m.began_at for m in marks if m.began_at > mark.began_at), default=ended_at)
         gap = longest_gap(history, mark.began_at, max(following, mark.began_at + 0.001))
         gaps[mark.fault] = max(gap, gaps.get(mark.fault, 0.0))
@@ -74,7 +74,7 @@ def summed_up(
 
 
 def table(results: Sequence[Result]) -> str:
-    """One line a scenario, then one line a fault."""
+    """Format a table with one line per scenario, followed by one line per fault."""
     lines = [f"{'scenario':<18} {'ops':>6} {'acked':>6} {'unsure':>6} {'gap s':>6}  verdict"]
     for r in results:
         if r.skipped:

@@ -1,4 +1,4 @@
-"""One scenario, from bare namespaces to a verdict."""
+"""Runs one scenario, from creating the namespaces to checking the history."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.nemesis.report import Result, summed_up
 from tests.nemesis.scenarios import Scenario
 from tests.support.cluster import eventually
 
-#: without a fault, before the first and after the last one
+#: Fault-free period before the first fault and after the last fault.
 QUIET_S = 3.0
 READY_S = 120.0
 
@@ -33,7 +33,7 @@ READY_S = 120.0
 def run(
     scenario: Scenario, seconds: float, seed: int, rate: float, folder: Path, *, keep: bool = False, locked: bool = True
 ) -> Result:
-    """Run a scenario; its history and logs stay in `folder` when it broke something, or when asked for."""
+    """Run a scenario. Its history and logs are kept in `folder` on failure or on request."""
     if why := scenario.missing():
         return Result(scenario.name, seed, skipped=why)
     folder.mkdir(parents=True)
@@ -51,7 +51,7 @@ def run(
             cluster.seed()
             result = asyncio.run(_load(scenario, cluster, network, seconds, seed, rate))
         except AssertionError as error:
-            # The cluster did not come up, or not back.
+            # The cluster failed to start or to recover.
             result = Result(scenario.name, seed, violations=[str(error)])
         finally:
             cluster.stop()
@@ -105,7 +105,7 @@ async def _load(
 
 
 async def _lane(turns: Iterator[Fault], context: FaultContext, rest_s: float, until: float) -> None:
-    """One fault after another, each in its turn, until the time is over."""
+    """Inject faults sequentially until the deadline."""
     for fault in turns:
         await fault(context)
         await context.pause(0.5 * rest_s, 1.5 * rest_s)
@@ -114,7 +114,7 @@ async def _lane(turns: Iterator[Fault], context: FaultContext, rest_s: float, un
 
 
 def _settled(cluster: NemesisCluster) -> dict[str, dict[str, Any]]:
-    """Wait until every node runs, is ready and shows one digest; returns the tables of the state."""
+    """Wait until all nodes are running, ready and report the same digest, and return the state tables."""
     for node in cluster.nodes.values():
         cluster.signal(node, signal.SIGCONT)
         eventually(lambda node=node: node.alive, f"{node.name} to run (it ended: see its log)", 5.0)

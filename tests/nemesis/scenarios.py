@@ -1,4 +1,4 @@
-"""The named scenarios: which cluster, which surroundings, which faults."""
+"""The named scenarios, each of which defines a cluster, a host environment and faults."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ PROCESSES: tuple[Fault, ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """`faults` in an order drawn from the seed, `lanes` of them at a time, with a rest of about `rest_s` after each."""
+    """A scenario that runs `faults` in seeded random order, `lanes` at a time, pausing about `rest_s` after each."""
 
     name: str
     faults: tuple[Fault, ...]
     voters: int = 3
     lanes: int = 1
     rest_s: float = 3.0
-    #: frequent enough that most kills come close to one
+    #: Frequent enough that most kills occur close to a snapshot.
     snapshot_every_entries: int = 300
     small_disks: bool = False
     own_clocks: bool = False
@@ -47,7 +47,7 @@ class Scenario:
         return Hosts(self.small_disks, self.own_clocks, self.snapshot_every_entries)
 
     def missing(self) -> str:
-        """Why it cannot run here; empty when it can."""
+        """Return the reason why the scenario cannot run on this machine, or an empty string if it can."""
         if self.own_clocks and shutil.which("cc") is None:
             return "a C compiler is missing (Debian package gcc)"
         return ""

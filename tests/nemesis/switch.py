@@ -1,10 +1,10 @@
-"""The switch that all nodes are plugged into: passes, drops and delays their frames.
+"""The user-space switch that connects all nodes and forwards, drops or delays their frames.
 
     python -m tests.nemesis.switch SEED NAME=INTERFACE=MAC ...
 
-It runs in a network namespace of its own, takes one line of rules (see links.py) after another on stdin, confirms each
-with a line, and leaves when stdin closes. A switch of our own instead of tc's netem and a packet filter: many kernels
-have neither, and one place decides cuts, loss and delay for each direction of each pair.
+The switch runs in its own network namespace. It reads lines of rules (see links.py) from stdin, acknowledges each with
+a line, and exits when stdin closes. It replaces tc's netem and a packet filter because many kernels have neither, and
+so that one component controls cuts, loss and delay for each direction of each link.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from tests.nemesis.links import Link, Rule, begins_connection, decode
 
 SOL_PACKET, PACKET_VNET_HDR, PACKET_IGNORE_OUTGOING = 263, 15, 23
 ETH_P_ALL = 3
-#: struct virtio_net_hdr: tells how a large or unfinished frame is to be cut and summed, and is passed on with it
+#: Size of struct virtio_net_hdr, which describes segmentation and checksum offload and is forwarded with the frame.
 VNET_BYTES = 10
 FRAME_BYTES = 1 << 17
-#: frames waiting for their delay
+#: Maximum number of delayed frames in the queue.
 MAX_WAITING = 20_000
 
 
@@ -72,18 +72,18 @@ class Switch:
                 _send(plug, frame)
 
     def _drain(self, source: str, plug: socket.socket) -> None:
-        """Take what arrived at one port, but not so much that others starve."""
+        """Read a limited batch of frames from one port, so that other ports do not starve."""
         for _ in range(64):
             try:
                 frame = plug.recv(FRAME_BYTES)
             except BlockingIOError:
                 return
             except OSError:
-                # The interface went down: its namespace is being taken away.
+                # The interface went down because its namespace is being deleted.
                 return
             to = self._by_mac.get(frame[VNET_BYTES : VNET_BYTES + 6])
             if to is None:
-                # Everybody knows everybody's hardware address, so nothing needs to be asked of all.
+                # All nodes know each other's MAC addresses, so broadcasts are unnecessary.
                 continue
             target, out = to
             rule = self._rules.get((source, target))
@@ -106,7 +106,7 @@ def _send(plug: socket.socket, frame: bytes) -> None:
     try:
         plug.send(frame)
     except OSError:
-        # A full queue, or an interface that is being taken away: a frame is lost, as on any network.
+        # The queue is full or the interface is being deleted. Drop the frame, as a real network would.
         return
 
 

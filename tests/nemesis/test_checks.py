@@ -1,4 +1,4 @@
-"""What the checks of a run take from the state at its end."""
+"""Tests of how the checks use the final state of a run."""
 
 from __future__ import annotations
 

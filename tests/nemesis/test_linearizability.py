@@ -1,4 +1,4 @@
-"""The checker finds what is wrong and takes what is right; on tiny histories it agrees with trying everything."""
+"""The checker rejects invalid histories, accepts valid ones, and agrees with brute force on small histories."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ REGISTER = RegisterModel()
 
 
 def op(kind: str, args: dict[str, Any], output: dict[str, Any] | None, at: float, until: float, unsure: int = 0) -> Op:
-    """An operation; one without an output was never answered."""
+    """Build an operation. An `output` of None means that no response arrived."""
     if output is None:
         return Op(0, "c", "k", kind, args, at, unsure=unsure)
     return Op(0, "c", "k", kind, args, at, until, Outcome.OK, output, unsure=unsure)
@@ -197,7 +197,7 @@ def test_many_claims_without_an_answer_are_hardly_more_work_than_one() -> None:
 
 
 def brute(ops: list[Op], model: Model[Any]) -> bool:
-    """Every order of every choice of the unanswered ones."""
+    """Check linearizability by trying every order of every subset of the operations without a response."""
     sure = [o for o in ops if o.returned_at < math.inf]
     unsure = [o for o in ops if o.returned_at == math.inf]
     chosen = itertools.chain.from_iterable(itertools.combinations(unsure, n) for n in range(len(unsure) + 1))

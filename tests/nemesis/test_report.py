@@ -1,4 +1,4 @@
-"""Gaps, recoveries, the rules of the wires and the other checks, on histories made by hand."""
+"""Tests of write gaps, recovery times, link rules and invariant checks on synthetic histories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Voters added and removed while clients write."""
+"""Faults that add and remove voters while clients write."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ import httpx
 from tests.nemesis.faults import FaultContext
 from tests.support.cluster import NodeProcess
 
-#: a change of the voters that takes longer than this, repeats included, has failed
+#: Timeout for a membership change, including retries.
 ORDER_S = 60.0
 
 
 async def change_voters(context: FaultContext) -> None:
-    """A follower becomes a voter, a voter or the leader leaves, and comes back for the follower."""
+    """Promote a follower, remove a voter or the leader, and then add the removed voter back in the follower's place."""
     spares = context.free([context.cluster.nodes[name] for name in context.cluster.spares])
     spares = [n for n in spares if n not in context.voters]
     old = await context.victim(leader=context.rng.random() < 0.5)
@@ -31,7 +31,7 @@ async def change_voters(context: FaultContext) -> None:
 
 
 async def replace_wiped(context: FaultContext) -> None:
-    """A voter loses its disk for good: it is removed, comes back as an empty follower, and is made a voter again."""
+    """Wipe a voter's disk, remove the voter, restart it as an empty follower, and promote it again."""
     node = await context.victim(leader=context.rng.random() < 0.5)
     if node is None:
         return
@@ -40,7 +40,7 @@ async def replace_wiped(context: FaultContext) -> None:
         shutil.rmtree(node.folder)
         if not await _remove(context, node):
             return
-        # It no longer is one of the voters that its flags name.
+        # The node is no longer a voter, so remove it from the voter list in its flags.
         node.cluster = ",".join(part for part in node.cluster.split(",") if not part.startswith(f"{node.name}="))
         node.role = "follower"
         node.start()
@@ -63,12 +63,12 @@ async def _remove(context: FaultContext, node: NodeProcess) -> bool:
 
 
 async def _order(context: FaultContext, what: str, node: NodeProcess) -> bool:
-    """Send one change to whoever leads until it is answered well, always under one id."""
+    """Send a membership change to the current leader, retrying with the same request ID until it succeeds."""
     body = {"node_id": node.name, "request_id": f"{what}-{node.name}-{context.rng.randrange(1 << 40)}"}
     deadline = time.monotonic() + ORDER_S
     said = "no leader was found"
     while time.monotonic() < deadline:
-        # The one that is on its way out may be the leader, and another fault may have it in hand.
+        # The voter being removed may be the leader, and another fault may have reserved the leader.
         leader = await context.leader(free_only=False)
         if leader is not None:
             try:

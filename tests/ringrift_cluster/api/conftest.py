@@ -1,4 +1,4 @@
-"""A face over a replica in memory, on a small cluster that has something of everything."""
+"""Fixtures for the API over an in-memory replica of a small, populated cluster."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ CONFIG = "hex8_2p"
 
 
 class DirectHeartbeats:
-    """Every beat becomes a command at once."""
+    """Proposes each heartbeat as a command immediately."""
 
     def __init__(self, replica: MemoryReplica) -> None:
         self._replica = replica
@@ -68,7 +68,7 @@ def train(replica: MemoryReplica, number: int, digest: str) -> None:
 
 
 def populate(replica: MemoryReplica) -> None:
-    """A peer, a champion and a candidate, a gauntlet, a match, a finished and two open items."""
+    """Add a peer, a champion, a candidate, a gauntlet, a match, one finished item and two open items."""
     game = GameConfig(initial=stage(), selfplay=Selfplay(stage()), training=Training(stage()), gate=Gate(stage()))
     replica.run(
         ChangeSetting("template/selfplay", settings_codec.encode(Template(argv=("python", "-V")))),
@@ -103,7 +103,7 @@ def replica() -> MemoryReplica:
 
 @pytest.fixture
 def newest(replica: MemoryReplica) -> None:
-    """Every node has this release, and the feature level is raised."""
+    """Upgrade every node to this release and raise the feature level."""
     facts = msgspec.structs.replace(PEER.facts, feature_level=SUPPORTED_FEATURE_LEVEL)
     joined = JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", facts)
     replica.run(joined, RaiseFeatureLevel(SUPPORTED_FEATURE_LEVEL))
@@ -111,7 +111,7 @@ def newest(replica: MemoryReplica) -> None:
 
 @pytest.fixture
 def works_here(replica: MemoryReplica) -> None:
-    """This node takes work, and no other one does."""
+    """Make this node the only schedulable node."""
     idle = msgspec.structs.replace(PEER.facts, cpu_slots=0)
     replica.run(
         JoinPeer("gpu-1", PEER.incarnation, PEER.boot_id, "follower", "http://10.0.0.4:8770", idle),
@@ -125,7 +125,7 @@ def orders() -> list[ShutdownOrder]:
 
 
 async def feed(scope: Any, receive: Any, send: Any) -> None:
-    """Stands for the feed's router: a line in the media type of the path."""
+    """Replace the feed router with a stub that sends one line in the media type of the path."""
     media = "application/msgpack" if scope["path"].endswith("entries") else "application/octet-stream"
     headers = {"ringrift-index": "1"}
     await Response(b"frames", media_type=media, headers=headers)(scope, receive, send)

@@ -1,4 +1,4 @@
-"""Events that name who did what."""
+"""Tests of audit events, which record the author of each action."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ async def test_no_endpoint_for_operators_does_anything_without_an_event(
     path = endpoint.template.format(**KNOWN)
     body = msgspec.json.encode(endpoint.example)
     answer = await door.request(endpoint.method, path, content=body, headers=bearer("admin"))
-    # The removal of a voter is recorded before it is tried, since its leader may hand over.
+    # The removal of a voter is recorded before it is attempted, because leadership may be transferred.
     done = answer.status_code < 300 or endpoint.path == "/admin/voters/remove"
     assert done == (len(acts(replica)) == 1), answer.text
 

@@ -1,4 +1,4 @@
-"""Every endpoint against every kind of token."""
+"""Tests the authorization of every endpoint with every kind of token."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.ringrift_cluster.api.test_openapi import KNOWN
 from tests.support.endpoints import ENDPOINTS, Endpoint
 from tests.support.memory_replica import MemoryReplica
 
-#: what each kind of credential is good for
+#: The scopes that each kind of credential grants.
 GOOD_FOR: dict[str, frozenset[Scope]] = {
     **{f"Bearer {scope}-secret": granted for scope, granted in GRANTS.items()},
     f"Bearer {ROOT}": frozenset(Scope),
@@ -55,7 +55,7 @@ async def test_every_endpoint_lets_in_exactly_the_tokens_that_are_good_for_it(
         answer = await door.request(endpoint.method, path, content=body, headers={"authorization": credential})
         said = answer.json() if answer.status_code in (401, 403) else {}
         if endpoint.scope is None or endpoint.scope in good_for:
-            # A token of scope node may still speak for itself alone.
+            # A token with the node scope can still act only on behalf of its own node.
             assert answer.status_code != 401, (credential, said)
             assert refused["scope"] == wrong_scopes, (credential, said)
         elif good_for:

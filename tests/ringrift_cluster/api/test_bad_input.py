@@ -1,4 +1,4 @@
-"""Bodies, paths, ids and queries that nobody means well with: a clear 4xx, and nothing changes."""
+"""Malformed or malicious bodies, paths, IDs and queries get a clear 4xx response and change nothing."""
 
 from __future__ import annotations
 

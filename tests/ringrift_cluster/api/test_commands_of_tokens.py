@@ -1,4 +1,4 @@
-"""What a token may say once it is through the door."""
+"""Tests of which commands an authenticated token may propose."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def test_a_node_speaks_for_itself_alone(
     before = replica.machine.index
     answer = await proposed(door, "node", command)
     assert (answer.status_code, answer.json()["code"]) == (403, "forbidden")
-    # A refusal for the scope would name no node.
+    # An error about the scope would not mention a node.
     assert "gpu-1" in answer.json()["detail"]
     assert replica.machine.index == before
 

@@ -1,4 +1,4 @@
-"""What came with a feature level is refused below it, in the words of the request."""
+"""A request that needs a higher feature level is rejected with an error that names the requested feature."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever people of the former orchestrator call a thing by leads to what does it today, or to what replaced it."""
+"""Every name from the former orchestrator either still works or points to its replacement."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def test_a_path_is_served_or_says_what_took_its_place(endpoint: str, clien
     answer = await client.request(*endpoint.split())
     assert answer.status_code not in (405, 500)
     assert UNKNOWN_PATH not in answer.text
-    # `test_documents` looks whether what such a sentence names is served.
+    # `test_documents` checks that the routes recommended in these errors exist.
     assert answer.status_code != 410 or re.search(r"(GET|POST) /", answer.json()["detail"])
 
 

@@ -1,4 +1,4 @@
-"""Things are found by their names, also by those that look like other pages or like paths."""
+"""Resources can be looked up by names that resemble other routes or contain slashes."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_an_item_is_shown_whatever_it_is_called(name: str, services: Servi
 
 
 async def test_a_proxy_that_makes_one_slash_of_two_hides_no_item(services: Services) -> None:
-    """As nginx does where it serves a node under a path of its own."""
+    """Merge repeated slashes, as nginx does when it serves a node under a path prefix."""
     app = create_app(services)
 
     async def proxy(scope: Scope, receive: Receive, send: Send) -> None:

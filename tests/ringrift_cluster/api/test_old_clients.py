@@ -1,4 +1,4 @@
-"""The requests that scripts of the old orchestrator send, one by one: each works, or is told what to send."""
+"""Each request from the former orchestrator's scripts either works or gets an error that shows its replacement."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.memory_replica import MemoryReplica
 
 pytestmark = pytest.mark.usefixtures("newest")
 
-#: method, path, body, status, and what the answer has in it
+#: Method, path, body, expected status, and text expected in the response.
 REQUESTS: list[tuple[str, str, dict[str, Any] | None, int, str]] = [
     # the queue
     ("POST", "/work/add", {"work_type": "selfplay", "config_key": "hex8_2p"}, 200, '"config":"hex8_2p"'),
@@ -144,7 +144,7 @@ async def test_an_item_that_was_taken_twice_needs_the_fence(client: httpx.AsyncC
     refused = await client.post("/work/complete", json={"work_id": "sp-0", "result": {}})
     assert refused.status_code == 409
     assert f'{{"job":"sp-0.2","fence":{claimed["fence"]}}}' in refused.json()["detail"]
-    # Who says which node it is can only mean its own attempt.
+    # A request that identifies its node can refer only to that node's attempt.
     late = await client.post("/work/complete", json={"work_id": "sp-0", "result": {}, "node_id": "worker"})
     assert late.json()["result"]["published"] is False
     done = await client.post("/work/complete", json={"work_id": "sp-0", "result": {"games": 5}, "node_id": "b"})

@@ -1,4 +1,4 @@
-"""The document is made from the declarations, so what it shows is what the routes do."""
+"""Checks that the OpenAPI document, which is generated from the route declarations, matches the routes' behaviour."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.endpoints import ENDPOINTS, Endpoint
 
 pytestmark = pytest.mark.usefixtures("newest")
 
-#: things of the populated cluster, by path parameter
+#: Resources of the populated cluster, by path parameter.
 KNOWN = {
     "work_id": "sp-9",
     "job_id": "sp-0.1",
@@ -28,12 +28,12 @@ KNOWN = {
     "name": f"config/{CONFIG}",
     "code": "stale_fence",
 }
-#: what a missing file or log is answered with, and what the examples run into on this cluster
+#: Expected error statuses for missing files and logs, and for examples that cannot succeed on this cluster.
 EXPECTED = {
     "GET /artifacts/{digest}": 404,
     "GET /games": 400,
     "GET /games/{digest}": 404,
-    # The node that takes work is not there: tests/ringrift_cluster/api/test_play.py
+    # The schedulable node is not running. See tests/ringrift_cluster/api/test_play.py.
     "POST /artifacts/remove": 404,
     "POST /games/play": 502,
     "GET /jobs/{job_id}/log": 404,
@@ -79,13 +79,13 @@ EXPECTED = {
     "POST /admin/feature-level": 400,
     "POST /admin/shutdown": 202,
     "POST /admin/restart": 202,
-    # Channels and trials want real ones: tests/ringrift_cluster/api/routes/test_relay.py
+    # Channels and trials need real nodes. See tests/ringrift_cluster/api/routes/test_relay.py.
     "GET /relay/channel": 400,
     "POST /relay/answers/{answer_id}": 404,
     "POST /workload/try": 404,
-    # Nobody decides about machines here: tests/ringrift_cluster/autoscaler/test_runner.py
+    # No autoscaler runs here. See tests/ringrift_cluster/autoscaler/test_runner.py.
     "GET /autoscale/recommendations": 503,
-    # What changes voters needs real ones: tests/cluster/test_voters.py
+    # Membership changes need real voters. See tests/cluster/test_voters.py.
     "POST /admin/voters/add": 404,
     "POST /admin/voters/remove": 503,
     "POST /raft/learn": 409,

@@ -1,4 +1,4 @@
-"""Playing against a model: who is asked for its move, and what a person is told."""
+"""Tests of playing against a model: which node computes the move, and what the user receives."""
 
 from __future__ import annotations
 

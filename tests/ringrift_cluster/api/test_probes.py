@@ -1,4 +1,4 @@
-"""One node's question whether another one answers it."""
+"""Tests of the probe with which a node checks whether another node is reachable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One table says how every refusal leaves, and nothing leaves that is not in it."""
+"""One table maps every error to its HTTP response, and the API returns no error outside that table."""
 
 from __future__ import annotations
 

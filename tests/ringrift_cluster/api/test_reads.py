@@ -1,4 +1,4 @@
-"""Reads say which view they want, and every answer says which one it got."""
+"""Tests of read consistency options, and of the applied index that every response reports."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ async def test_blocking_reads_are_bounded(
 async def test_a_long_read_of_many_things_leaves_the_log_free_in_between(
     client: httpx.AsyncClient, replica: MemoryReplica, services: Services, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A slow machine: each config takes longer than one query may, and a match is counted meanwhile."""
+    """Simulate a slow machine: each config exceeds a query's time budget, and a match is recorded during the read."""
     result = MatchResult("heuristic", "random", (Tally(seats_a=1, seats_b=1, wins_a=3, wins_b=1, draws=0),))
     keys = [f"board{n}_2p" for n in range(5)]
     replica.run(*(RecordMatch(match=f"m-{key}", config=key, result=result) for key in keys))

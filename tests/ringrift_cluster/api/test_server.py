@@ -1,4 +1,4 @@
-"""The API behind a real server on a real socket: what an in-process transport cannot show."""
+"""Tests the API on a real server and socket, for behaviour that an in-process transport cannot show."""
 
 from __future__ import annotations
 

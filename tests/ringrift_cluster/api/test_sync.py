@@ -1,4 +1,4 @@
-"""What each node holds, the plan of copies, and the order to look at once."""
+"""Tests of the file manifest, the replication plan, and manually triggered synchronization."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ S3 = "store:bucket/ours"
 
 @pytest.fixture(autouse=True)
 def files(replica: MemoryReplica) -> None:
-    """Two files of the node `w`, a storage node with a quota that has one of them in doubt, and a bucket."""
+    """Add two files on node `w`, a bucket, and a storage node with a quota and a suspect copy of one file."""
     storage = PeerFacts(labels=("storage", S3), store_bytes=10_000)
     replica.run(
         JoinPeer("w", 1, "boot-w", "follower", "http://w:8770", PeerFacts()),
@@ -89,7 +89,7 @@ async def test_the_status_says_what_is_missing_where_and_what_this_node_does(
     by_digest: dict[str, list[tuple[str, str, list[str]]]] = {}
     for row in page["missing"]:
         by_digest.setdefault(row["digest"], []).append((row["target"], row["via"], row["sources"]))
-    # The doubted copy of X counts for nothing, and its holder is not asked to be one twice.
+    # The suspect copy of X is not counted, and its holder is not assigned a second copy.
     assert by_digest[X] == [(S3, "s", ["w", "s"])]
     assert Y not in by_digest
     assert (page["state"], page["lost"]) == ("SYNCING", [])

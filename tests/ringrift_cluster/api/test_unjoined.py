@@ -1,4 +1,4 @@
-"""A node without a replica answers why it waits."""
+"""A node without a replica responds with the reason why it is waiting."""
 
 from __future__ import annotations
 

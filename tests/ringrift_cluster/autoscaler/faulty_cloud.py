@@ -1,8 +1,8 @@
-"""Autoscaling beside a cloud that errs, under virtual time: `python -m tests.ringrift_cluster.autoscaler.faulty_cloud`.
+"""Simulates autoscaling on a faulty cloud in virtual time: `python -m tests.ringrift_cluster.autoscaler.faulty_cloud`.
 
-The real `Autoscaler` runs on three voters over one real state machine. The cloud's answers are late, short and wrong,
-its machines come late, never or twice, and leaders are killed at any moment. What the cloud really has is compared
-with what the log says.
+The real `Autoscaler` runs on three voters that share one real state machine. The cloud's responses are late, incomplete
+or wrong; machines start late, never or twice; and leaders are killed at random. The cloud's actual machines are
+compared with the cluster state.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from tests.support.memory_replica import MemoryReplica
 from tests.support.state_machine import item, node, setting, template
 
 HOUR_S, MINUTE_S = 3600.0, 60.0
-#: the world moves on in steps of this length: heartbeats, the clock, what is checked
+#: Simulation step for heartbeats, the clock and invariant checks.
 STEP_S = 180.0
-#: the cloud's lists are out of date by up to this, which `late_ms` is longer than
+#: Maximum staleness of the cloud's listings. `late_ms` must be longer.
 LATE_S = 600.0
 POLICY = Autoscaling(
     enabled=True,
@@ -51,7 +51,7 @@ POLICY = Autoscaling(
     failed_checks=0,
     late_ms=900_000,
 )
-#: as slow as the steps
+#: Timeouts scaled to the simulation step.
 TIMING = Timing(heartbeat_ms=180_000, suspect_after_ms=400_000, dead_after_ms=900_000, lease_ms={"default": 900_000})
 BUDGETS: tuple[dict[str, int], ...] = ({}, {"day_budget_cents": 300}, {"month_budget_cents": 3000})
 PRICES = {"small": 5, "large": 9, "broken": 4}
@@ -59,13 +59,13 @@ PRICES = {"small": 5, "large": 9, "broken": 4}
 
 @dataclass
 class Rented:
-    """A machine that really is there, and costs."""
+    """A machine that exists in the cloud and incurs costs."""
 
     name: str
     number: int
     type: str
     began: float
-    #: its node joins then; never where its type is broken
+    #: Time at which the machine's node joins. A machine of a broken type never joins.
     joins: float
     ended: float = float("inf")
     joined: bool = False
@@ -73,13 +73,13 @@ class Rented:
 
 @dataclass
 class Cloud:
-    """A provider whose answers are late, short and odd."""
+    """A provider whose responses are late, incomplete or malformed."""
 
     world: World
     faults: bool = True
     machines: list[Rented] = field(default_factory=list)
     asked: list[Wanted] = field(default_factory=list)
-    #: machines that were told to end and that nobody of ours made
+    #: Machines that the autoscaler tried to terminate but did not create.
     wronged: list[str] = field(default_factory=list)
     strangers: tuple[str, ...] = ()
     on_create: Callable[[], None] = lambda: None
@@ -123,7 +123,7 @@ class Cloud:
         never = wanted.type == "broken" or self.odds(0.02)
         made = Rented(wanted.name, len(self.asked), wanted.type, began, float("inf") if never else began + boot)
         if self.odds(0.1):
-            made.ended = began + self.world.between(60.0, 5 * HOUR_S)  # the cloud wants it back
+            made.ended = began + self.world.between(60.0, 5 * HOUR_S)  # The cloud preempts the machine.
         self.machines.append(made)
         if self.odds(0.15):
             raise ProviderFailed("the connection was closed")
@@ -151,7 +151,7 @@ class Cloud:
 
 
 class Voter:
-    """One of the voters: the common log, and an autoscaler of its own that ends with it."""
+    """A voter with the shared Raft log and its own autoscaler, which stops when the voter stops."""
 
     def __init__(self, site: Site, name: str) -> None:
         self.name, self._site = name, site
@@ -189,7 +189,7 @@ class Voter:
 
 
 class Site:
-    """Voters, a cloud, work that comes and goes, and what must hold."""
+    """The simulated voters, cloud and varying workload, with invariant checks."""
 
     def __init__(self, seed: int, *, faults: bool = True, **policy: Any) -> None:
         self.world, self.log = World(seed), MemoryReplica()
@@ -205,10 +205,10 @@ class Site:
         self.voters = {name: Voter(self, name) for name in "abc"}
         self._work = 0
         self._waiting: deque[str] = deque()
-        #: how many there were before the last step
+        #: Number of waiting items before the last step.
         self._waited = 0
         self._unknown_since: dict[int, float] = {}
-        #: what the machines really cost, by step
+        #: Actual cost of the machines in each step.
         self.cents: deque[float] = deque(maxlen=int(30 * 24 * HOUR_S / STEP_S))
         self.busy = True
 
@@ -216,12 +216,12 @@ class Site:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End all processes, so that nothing of them is left to whoever comes next."""
+        """Stop all simulated processes, so that they do not affect later tests."""
         for voter in self.voters.values():
             voter.loop.kill()
         events._set_running_loop(None)
 
-    # What happens
+    # Simulated events
 
     def run(self, hours: float) -> None:
         """Let virtual time pass."""
@@ -234,7 +234,7 @@ class Site:
                     self._step()
                     self._check()
             finally:
-                # The virtual loop is not to be taken for the running one by whoever comes next.
+                # Later code must not mistake the virtual event loop for the running loop.
                 events._set_running_loop(None)
 
     def _step(self) -> None:
@@ -262,7 +262,9 @@ class Site:
             self.log.run(CancelWork(self._waiting.popleft()))
 
     def _kill_leader(self) -> None:
-        """The process ends at any point of what it does; others lead, perhaps after a while, and it comes back."""
+        """Kill the leader at an arbitrary point. Another voter takes over, possibly after a delay, and the old leader
+        restarts.
+        """
         killed = self.voters[self.leader]
         others = sorted(self.voters.keys() - {self.leader})
         killed.loop.kill()
@@ -275,7 +277,7 @@ class Site:
         self.world.after(self.world.between(1.0, 60.0), lead)
         self.world.after(self.world.between(61.0, 300.0), killed.start)
 
-    # What must hold
+    # Invariants
 
     def _check(self) -> None:
         state, now = self.log.machine.state, self.world.now
@@ -303,11 +305,11 @@ class Site:
             raise Broken(f"{self.cloud.wronged[0]} was ended, which is not ours")
 
     def _check_need(self) -> None:
-        """Another machine is asked for: the work needs more than there really are."""
+        """Check, when a machine is requested, that the work needs more machines than exist."""
         rows = self.log.machine.state.machines()
         given_back = {name for name, machine in rows.items() if machine.rented is not None and machine.rented.ending}
         there = sum(one.ended > self.world.now and one.name not in given_back for one in self.cloud.machines)
-        # An item may have ended since it was decided, a moment ago.
+        # An item may have finished since the scaling decision.
         needed = -(-max(len(self._waiting), self._waited) // self.policy.pending_per_node) - 1
         if there >= max(needed, 1):
             self.world.fail(f"{needed} machines are needed, {there} are there, and another one is rented")
@@ -319,14 +321,15 @@ class Site:
             (day, said.day, self.policy.day_budget_cents),
             (month, said.month, self.policy.month_budget_cents),
         ):
-            # The cluster clock stands still while nobody leads, and machines that came late are counted from then on.
+            # The cluster clock stops while there is no leader, and late machines are charged only from when they
+            # appear.
             if counted < real * 0.97 - 5:
                 raise Broken(f"machines cost {real:.0f} cents, and {counted} are counted")
             if budget is not None and real > budget:
                 raise Broken(f"machines cost {real:.0f} cents in a day or month, and {budget} are allowed")
 
     def rest(self) -> None:
-        """There is no more work: every machine ends."""
+        """Remove all work and check that every machine is terminated."""
         self.busy = False
         self.log.run(*map(CancelWork, self._waiting))
         self._waiting.clear()

@@ -1,4 +1,4 @@
-"""No machine is unknown, rented twice for one need or kept without work, whatever a cloud answers."""
+"""No machine is untracked, rented twice for the same demand or left idle, regardless of the cloud's responses."""
 
 from __future__ import annotations
 

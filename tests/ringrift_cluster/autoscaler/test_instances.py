@@ -1,4 +1,4 @@
-"""What is done next with one machine, and what all have cost."""
+"""Tests of the lifecycle of a rented machine, and of cost accounting."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ FILE = digest_of("file")
 
 
 def holding(kind: str = "model") -> Cluster:
-    """A drained machine `r` that has just been given back and has the only copy of a file."""
+    """Return a cluster whose drained machine `r` was just marked for termination and has the only copy of a file."""
     rentals = Rentals({"r": Rental("small", 5, 0, "joined", ending_ms=1_000)})
     return given(
         RaiseFeatureLevel(4),

@@ -1,4 +1,4 @@
-"""When machines are rented and given back, decided from the state alone."""
+"""Tests of the policy that decides from the cluster state when to rent and terminate machines."""
 
 from __future__ import annotations
 
@@ -96,12 +96,12 @@ def test_nothing_is_rented_while_the_cluster_is_paused():
 
 
 def ending(decision: ScalingDecision) -> dict[str, set[float]]:
-    """Return the machines that are given back, each with the numbers in its reason."""
+    """Return the machines to terminate, each with the numbers in its reason."""
     return {name: numbers_in(reason) for name, reason in decision.end.items()}
 
 
 def silent(*more: Any, nodes: int = 3) -> Cluster:
-    """A rented machine whose node was last heard five heartbeats ago; the others are heard."""
+    """Build a cluster with one rented node that has missed five heartbeats, while the other nodes are reachable."""
     cluster = site(0, None, rented(), node("r"), *more, nodes=nodes)
     return cluster.after(75_000, beating=[f"n{n}" for n in range(nodes)])
 

@@ -1,4 +1,4 @@
-"""Machines are rented and given back by whoever leads, each once."""
+"""The current leader rents and terminates each machine exactly once."""
 
 from __future__ import annotations
 
@@ -32,21 +32,21 @@ MINUTE_MS = 60_000
 
 
 class Cloud:
-    """A provider that makes no two machines of one name."""
+    """A provider that never creates two machines with the same name."""
 
     def __init__(self) -> None:
         self.machines: dict[str, Present] = {}
         self.created: list[Wanted] = []
         self.sold_out: set[str] = set()
-        #: machines that `list` lacks
+        #: Machines that `list` omits.
         self.hidden: set[str] = set()
-        #: more machines of the same names
+        #: Additional machines with duplicate names.
         self.twins: list[Present] = []
-        #: `destroy` is called so often, and ends nothing while this is set
+        #: Number of `destroy` calls, and whether `destroy` has no effect.
         self.destroyed, self.immortal = 0, False
-        #: `create` says that it failed, and the machine is there
+        #: If set, `create` reports a failure but creates the machine.
         self.lies = False
-        #: set: `create` makes the machine and its answer is lost
+        #: If set, `create` creates the machine but its response is lost.
         self.silent = False
 
     async def types(self) -> list[Offer]:
@@ -75,24 +75,24 @@ class Cloud:
 
 
 class Site:
-    """A cluster of one node with 20 items that wait, a cloud, and an autoscaler."""
+    """A one-node cluster with 20 pending items, a cloud and an autoscaler."""
 
     def __init__(self, level: int = 3, **policy: Any) -> None:
         self.replica, self.cloud, self.report = MemoryReplica(), Cloud(), TaskReport("scaling")
         wanted = Autoscaling(**{"enabled": True, "provider": ("x",), "budget_cents": 99, "min_nodes": 1, **policy})
         work = (item(f"w{n}", template="run") for n in range(20))
         self.replica.run(RaiseFeatureLevel(level), setting("autoscaling", wanted), template(), node("n"), *work)
-        #: nodes that are heard
+        #: Nodes that send heartbeats.
         self.up = {"n"}
         self.scaler = self.another()
 
     def another(self, *, look_s: float = 15.0, **place: Any) -> Autoscaler:
-        """The autoscaler of the next leader."""
+        """Create the autoscaler of the next leader."""
         access = ClusterAccess(lambda: ("a=h:1/2",), **place)
         return Autoscaler(self.replica, access, provider=lambda command: self.cloud, look_s=look_s)  # type: ignore[arg-type, return-value]
 
     async def poll(self, scaler: Autoscaler | None = None, *, times: int = 1, each_ms: int = 0) -> None:
-        """Look so many times, with the nodes that are up heard in between."""
+        """Poll `times` times, sending heartbeats from the live nodes between polls."""
         for _ in range(times):
             await (scaler or self.scaler).poll(self.report)
             for _ in range(20):
@@ -102,7 +102,7 @@ class Site:
                 self.replica.run(RecordHeartbeats(tuple(Beat(name, 1) for name in sorted(self.up))))
 
     def join(self, *names: str) -> None:
-        """Nodes of these machines join and are heard from then on."""
+        """Join the nodes of these machines and start their heartbeats."""
         self.replica.run(*map(node, names))
         self.up.update(names)
 
@@ -413,6 +413,6 @@ async def test_a_provider_can_say_that_it_made_nothing(tmp_path: Path):
 
 
 def said(folder: Path, text: str) -> tuple[str, ...]:
-    """A provider that prints a text whatever it is asked."""
+    """Return a provider command that prints `text` for every request."""
     (folder / "answer").write_text(text)
     return ("/bin/sh", "-c", f"cat '{folder}/answer'")

@@ -1,4 +1,4 @@
-"""What the tests of several commands call and change."""
+"""Command invocations and state changes shared by the CLI tests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server with a voter of its own for each test, and the commands that ask it."""
+"""Fixtures for a server with a fresh voter for each test, and for running commands against that server."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.support.served import served
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Services, str]]:
-    """One server for all tests; each gives it a voter of its own."""
+    """Start one server for all tests. Each test installs its own voter."""
     services = services_of(Voter("a", tmp_path_factory.mktemp("server")), {"a": "http://127.0.0.1:1"})
     with served(create_app(services)) as url:
         yield services, url

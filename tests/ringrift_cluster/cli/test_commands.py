@@ -1,4 +1,4 @@
-"""All commands: how they are called, what they offer, and how they refuse."""
+"""Tests of the invocation, options and error handling of all commands."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from tests.support.messages import mentions
 root = app
 
 
-#: these start something instead of showing a value
+#: Commands that start a process instead of printing a value.
 STARTERS = {"serve", "demo", "dev"}
 
 
 def commands(group: Any, *path: str) -> Iterator[tuple[tuple[str, ...], Any]]:
-    """Every command by its words."""
+    """Yield every command with its path of subcommand names."""
     if not hasattr(group, "commands"):
         yield path, group
         return
@@ -68,7 +68,7 @@ def test_serve_takes_every_setting_but_the_secrets_themselves() -> None:
     assert flags <= set(Settings.model_fields)
 
 
-#: arguments of each command that shows something, against the small cluster below
+#: Arguments for each command that prints output, for the small cluster below.
 CALLS: dict[tuple[str, ...], list[str]] = {
     ("voters", "list"): [],
     ("status",): [],
@@ -230,9 +230,9 @@ def test_an_unknown_node_or_item_names_the_nearest_or_who_lists_them(cli: Any) -
     assert mentions(cli("why", "xyzzy", code=5), "nodes work list")
 
 
-#: commands that take a game config to do something with it, also one that is not known yet
+#: Commands that accept a game config that does not exist yet.
 MAKERS = {("work", "add"), ("search", "start"), ("workload", "try"), ("workload", "adopt"), ("serve",), ("doctor",)}
-#: these take the configs of other clusters
+#: These commands accept configs of other clusters.
 MAKERS |= {("artifacts", name) for name in ("orphans", "register", "purge")}
 
 
@@ -254,7 +254,8 @@ def test_who_asks_for_a_config_that_does_not_exist_is_told_those_that_do(
     cli("settings", "seed", "demo")
     cli("work", "add", "selfplay", "--config", "hex8_3p", "--force")
     assert cli(*path, *asked, "hex8_3p")
-    # A list stays a list, so that scripts can wait for its end; one config alone, and its events, are not found.
+    # List commands still return a list, so that scripts can poll it. Requests for a single config or its events fail as
+    # not found.
     done = runner.invoke(app, [*path, *asked, "hex9_3p"], env={"RINGRIFT_API": url})
     assert done.exit_code == (0 if asked and path != ("events",) else 5)
     assert mentions(done.output, "hex9_3p hex8_3p connect4_2p square8_2p")

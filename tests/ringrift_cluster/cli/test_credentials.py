@@ -1,4 +1,4 @@
-"""Tokens and certificates: made, kept in files, and found by commands."""
+"""Tests of how commands create, store and locate tokens and certificates."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def test_an_authority_and_certificates_are_made_shown_and_renewed(tmp_path: Path
     serials = [one["facts"]["serial"] for one in shown if one["facts"]["node_id"] == "v1"]
     assert "v9" in certs("revoke", "v9", code=2)
     said = json.loads(certs("revoke", "v1", "--reason", "key-compromise", "--json"))
-    # The one before the renewal may have leaked as well.
+    # The certificate from before the renewal may also have leaked.
     assert set(serials) < set(said["added"])
     assert (len(said["added"]), said["total"]) == (2, 2)
     assert json.loads(certs("revoke", serials[0], "--json"))["added"] == []
@@ -143,7 +143,7 @@ def test_a_token_comes_from_its_file_or_the_environment(tmp_path: Path) -> None:
         assert runner.invoke(app, [*add, "--token-file", str(token)]).exit_code == 0
         assert runner.invoke(app, add, env={"RINGRIFT_CLUSTER_AUTH_TOKEN": "right"}).exit_code == 0
         assert runner.invoke(app, [*add, "--token-file", str(tmp_path / "none")]).exit_code == 2
-        # A flag wins over the environment, and a token there over a file there.
+        # A flag overrides the environment. Within the environment, a token overrides a token file.
         wrong = {"RINGRIFT_AUTH_TOKEN": "wrong"}
         assert "--token-file" in runner.invoke(app, add).output
         assert runner.invoke(app, [*add, "--token-file", str(token)], env=wrong).exit_code == 0

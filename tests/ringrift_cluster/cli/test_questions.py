@@ -1,4 +1,4 @@
-"""Every question of docs/commands.md is answered by its command, on a cluster that has learnt for a while."""
+"""Runs the command for each question in docs/commands.md on a cluster that has been training for some time."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.support.fleet import Fleet
 from tests.support.served import served
 
 PAGE = Path(__file__).parents[3] / "docs" / "commands.md"
-#: the config of the page, and one of the small cluster below
+#: The config used in docs/commands.md, and a config of the small cluster below.
 CONFIG, HERE = "hex8_2p", "hex8_3p"
 #: a value that the output of each of these commands must contain
 ANSWERS = {
@@ -55,7 +55,7 @@ ANSWERS = {
 
 
 def documented_commands() -> list[str]:
-    """Return the commands in the page's tables, in their order."""
+    """Return the commands in the tables of docs/commands.md, in order."""
     rows = re.findall(r"^\|.*\| *(`ringrift-node .*`) *\|$", PAGE.read_text(), flags=re.MULTILINE)
     return re.findall(r"`ringrift-node (.*?)`", "\n".join(rows))
 
@@ -87,7 +87,7 @@ def url(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     services.files.logs = Logs(tmp_path)
     best = services.files.blobs.add(b"the best net")
     champion = voter.machine.state.index.champions[HERE]
-    # It has the file and takes work, so it is the one that plays.
+    # This node has the model file and accepts jobs, so it plays the game.
     voter.run(JoinPeer("a", 1, "boot", "voter", "http://127.0.0.1:1", fleet.state.peers["node-0"].facts))
     told = Evidence(kind="operator", note="a test")
     voter.run(RegisterArtifact(best, 12, "model", HERE, "a"), PromoteModel(HERE, best, champion, told))

@@ -1,4 +1,4 @@
-"""Text of programs and of users on its way to a terminal, a pipe or another program."""
+"""Tests of how job output and user text are written to terminals, pipes and other programs."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.feeding import Voter, services_of
 from tests.support.messages import mentions
 from tests.support.served import served
 
-#: as long as several pieces of an answer, with letters of one to four bytes and a byte that is no letter
+#: A log that spans several response chunks, with characters of one to four bytes and an invalid UTF-8 byte.
 LOG = "".join(f"{n:05} " + "\u7881" * (n % 17) + "\u00e9\U0001f3b2\n" for n in range(9000)).encode() + b"\xff end\n"
 
 
@@ -81,7 +81,7 @@ def test_a_followed_log_is_the_bytes_of_the_program_on_every_terminal(url: str, 
 
 
 def on_terminal(url: str, *words: str, columns: int = 80) -> list[str]:
-    """What a terminal of this width gets from the command line."""
+    """Return the lines that a command prints on a terminal of this width."""
     ours, its = pty.openpty()
     termios.tcsetwinsize(its, (24, columns))
     env = {name: value for name, value in os.environ.items() if name != "COLUMNS"}

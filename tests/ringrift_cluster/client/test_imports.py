@@ -1,4 +1,4 @@
-"""What a program gets with the client library, and a command with the command line: no server, and nothing unused."""
+"""The client library and the CLI import neither the server nor unused modules."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.support.pki import Authority
 from tests.support.served import served
 
 SERVERS = ("starlette", "fastapi", "uvicorn", "pysyncobj", "cryptography", "asyncssh", "pydantic")
-#: of this project's own packages; all others may be loaded
+#: Prefixes of this project's own packages. Other packages may be loaded.
 OWN = ("executors.", "ringrift_cluster.")
 COMMANDS = (
     "ringrift_cluster.client",
@@ -23,9 +23,9 @@ COMMANDS = (
     "ringrift_cluster.protocol",
     "ringrift_cluster.compat",
 )
-#: what others made, of all that a command needs; each was chosen because it is quick to import
+#: Third-party packages that a command needs. Each was chosen because it imports quickly.
 OTHERS = {"click", "msgspec", "typing_extensions"}
-#: of Python itself what takes long, and what a command that shows something plainly does not need
+#: Slow standard library modules that a simple read-only command does not need.
 SLOW = {"asyncio", "difflib", "multiprocessing", "shutil", "subprocess", "unittest", "xml"}
 LIGHT = {
     "executors.backoff",
@@ -53,7 +53,7 @@ LIGHT = {
 
 
 def loaded(code: str) -> set[str]:
-    """The modules of a new interpreter that ran this."""
+    """Return the modules that a new interpreter has loaded after running `code`."""
     told = subprocess.run(
         [sys.executable, "-c", f"import sys\n{code}\nprint(*sys.modules)"], capture_output=True, text=True, check=True
     )
@@ -94,7 +94,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.mark.parametrize("words", [("status",), ("work", "list"), ("peers",)], ids=" ".join)
 def test_a_command_that_asks_a_node_imports_only_what_it_uses(words: tuple[str, ...], url: str) -> None:
-    # What the interpreter loads for itself, such as coverage's hook, is no matter.
+    # Ignore modules that the interpreter loads at startup, such as coverage's hook.
     code = (
         f"before = {{*sys.modules}}\nsys.argv = {['ringrift-node', *words, '--api', url]}\n"
         "from ringrift_cluster.cli.main import main\n"
@@ -104,7 +104,7 @@ def test_a_command_that_asks_a_node_imports_only_what_it_uses(words: tuple[str, 
     told = subprocess.run([sys.executable, "-c", f"import sys\n{code}"], capture_output=True, text=True, check=True)
     packages = {name.partition(".")[0] for name in told.stdout.splitlines()[-1].split()}
     ours = {path.name for path in Path(__file__).parents[3].iterdir()}
-    # Compiled modules bring names of their own.
+    # Compiled extensions register additional module names.
     others = {name for name in packages - sys.stdlib_module_names - ours if not name.startswith(("_", "cython"))}
     assert others <= OTHERS
     assert not packages & SLOW

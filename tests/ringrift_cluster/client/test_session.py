@@ -1,4 +1,4 @@
-"""What the client decides, driven step by step: no sockets, no clock but the test's."""
+"""Tests of the client's routing and retry logic, without sockets and with a fake clock."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Clock:
 
 
 class Play:
-    """Runs a flow against a script: what each address answers, in turn; pauses move the clock."""
+    """Runs a request flow against scripted responses for each address. Pauses advance the fake clock."""
 
     def __init__(self, addresses: str = "a:8770,c:8770", **options: Any) -> None:
         self.clock = Clock()
@@ -172,7 +172,7 @@ def test_a_leader_that_cannot_be_reached_from_here_is_done_without() -> None:
 def test_a_change_goes_through_the_address_that_answers_and_not_to_one_that_only_nodes_may_reach(
     is_leader: bool,
 ) -> None:
-    """As through `ssh -L 8770:127.0.0.1:8770 voter`."""
+    """Simulate access through `ssh -L 8770:127.0.0.1:8770 voter`."""
     private = LEADER | {"address": "http://10.0.0.1:8770", "is_leader": is_leader}
     play = Play("127.0.0.1:8770").given("127.0.0.1:8770", ok(private), ok(ADDED))
     for _ in range(2):
@@ -181,7 +181,7 @@ def test_a_change_goes_through_the_address_that_answers_and_not_to_one_that_only
 
 
 def test_a_leader_that_moved_is_found_among_the_addresses() -> None:
-    """Nodes still name its old address, and what is asked for only the leader does."""
+    """The nodes still report the leader's old address, and only the leader can handle the request."""
     moved = problem(503, "no_leader", leader="http://b:8770")
     play = Play().given("a:8770", ok(LEADER), moved, moved).given("c:8770", ok({"voters": ["l"], "index": 7}))
     play.run(Operations.add_voter(play, "l"))

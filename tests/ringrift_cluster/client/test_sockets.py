@@ -1,4 +1,4 @@
-"""What the blocking client makes of answers, also of those that break off."""
+"""Tests of how the blocking client handles complete and truncated responses."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HELLO = b"HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello"
 
 @contextmanager
 def node(*connections: Sequence[bytes], ended: threading.Event | None = None) -> Iterator[str]:
-    """A node that takes these connections one after the other, and gives these answers on each before it ends it."""
+    """Run a fake node that accepts connections in order, sends the given responses on each, and then closes it."""
 
     def serve() -> None:
         for answers in connections:

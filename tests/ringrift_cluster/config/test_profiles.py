@@ -1,4 +1,4 @@
-"""The profiles of first settings: the log takes them, and the built-in programs understand what they are given."""
+"""The state machine accepts each initial settings profile, and the built-in programs accept its arguments."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ PROFILES = list(settings_profiles.Profile)
 
 
 def stages(profile: settings_profiles.Profile, level: int = 3) -> list[tuple[str, AddWork, Template]]:
-    """One item of every stage of every config, as the policies would make it, and its template."""
+    """Return one work item and its template for each stage of each config, as the policies would create them."""
     made = settings_profiles.settings(profile, level)
     found = []
     for name, config in made.items():

@@ -339,7 +339,7 @@ def test_a_secret_comes_from_its_file_and_is_never_shown(tmp_path: Path) -> None
 
 
 SEEN = "abcdefghijklmnop0123456789"
-#: what editors, shells and other systems leave around a value
+#: Whitespace and invisible characters that editors, shells and other systems add around a value.
 AROUND = ["{}\n", "{}\r\n", "\ufeff{}", " {}\t", "\u200b{}\u200d\u2060", "\ufeff{}\u00a0\r\n\r\n"]
 
 
@@ -420,11 +420,11 @@ def test_a_voter_whose_unit_has_the_root_token_in_a_variable_for_commands_keeps_
     assert (voter.auth_token.get_secret_value(), voter.shell_variable) == (SEEN, "RINGRIFT_AUTH_TOKEN_FILE")
     assert "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE" in voter.warnings[-1]
 
-    # It joined once, and became a voter when it was given the root token.
+    # The node joined as a follower and became a voter when it was given the root token.
     (tmp_path / "d" / "raft").mkdir(parents=True)
     (tmp_path / "d" / "node-token").write_text(SEEN[::-1])
     assert node_config(flags).auth_token == voter.auth_token
-    # What is named for nodes wins.
+    # The variable intended for nodes takes precedence.
     monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", SEEN * 2)
     other = node_config(flags)
     assert other.auth_token is not None

@@ -1,4 +1,4 @@
-"""Small writes of one moment leave in one packet, in order, and nothing is held back."""
+"""Small writes in one event loop iteration are sent as one packet, in order and without further delay."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ringrift_cluster.connections.limits import LARGE_BYTES, CoalescedWrites
 
 
 class Wire:
-    """Stands in for a transport and keeps each call."""
+    """A fake transport that records each call."""
 
     def __init__(self) -> None:
         self.calls: list[Any] = []

@@ -1,4 +1,4 @@
-"""What an open node refuses, by the headers that browsers add for a page."""
+"""Tests of how a node without authentication uses browser headers to reject cross-site requests."""
 
 from __future__ import annotations
 
@@ -66,10 +66,10 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
 @pytest.mark.parametrize(
     ("answered", "method", "lines"),
     [
-        # without a Host: HTTP/1.0, and requests that a voter passes on
+        # No Host header: HTTP/1.0 requests, and requests that a voter forwards.
         (True, "POST", []),
         (False, "POST", ["origin: http://127.0.0.1:8770"]),
-        # the dashboard, here, through an SSH tunnel and through proxies that pass the name on or do not
+        # The dashboard: locally, through an SSH tunnel, and through proxies that do or do not forward the host name.
         (True, "POST", ["host: 127.0.0.1:8770", "origin: http://127.0.0.1:8770", "sec-fetch-site: same-origin"]),
         (True, "POST", ["host: localhost:9000", "origin: http://localhost:9000", "sec-fetch-site: same-origin"]),
         (True, "POST", ["host: shown.example", "origin: https://shown.example", "sec-fetch-site: same-origin"]),
@@ -79,7 +79,7 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
         (True, "POST", ["host: 127.0.0.1:8770", "origin: https://shown.example:8443"]),
         (True, "POST", ["host: 127.0.0.1:8770", "origin: http://[fd00::1]:81"]),
         (False, "POST", ["host: 127.0.0.1:8770", "origin: https://shown.example:3000"]),
-        # other pages, also of this machine and of the cluster's own names
+        # Other origins, including those on this machine or under the cluster's own host names.
         (False, "POST", ["host: 127.0.0.1:8770", "origin: http://127.0.0.1:3000"]),
         (False, "POST", ["host: 127.0.0.1:8770", "origin: http://localhost:8770"]),
         (False, "POST", ["host: gpu-1:8770", "origin: http://gpu-1"]),
@@ -89,7 +89,7 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
         (False, "POST", ["host: ", "origin: null"]),
         (False, "POST", ["host: 127.0.0.1:8770", "origin: "]),
         (False, "POST", ["host: 127.0.0.1:8770", "origin: chrome-extension://abc"]),
-        # what a page makes the browser load, and what a person opens
+        # Resources that a web page loads, and navigation by the user.
         (True, "GET", ["host: localhost:8770", "sec-fetch-site: none", OPENED]),
         (False, "GET", ["host: localhost:8770", "sec-fetch-site: cross-site", "sec-fetch-mode: no-cors"]),
         (False, "GET", ["host: localhost:8770", "sec-fetch-site: same-site"]),
@@ -98,7 +98,7 @@ def test_any_other_name_is_refused_and_the_setting_for_it_named(host: str) -> No
         (True, "GET", ["host: localhost:8770", "sec-fetch-site: same-site", OPENED, "sec-fetch-dest: document"]),
         (False, "GET", ["host: localhost:8770", "sec-fetch-site: cross-site", OPENED, "sec-fetch-dest: iframe"]),
         (False, "POST", ["host: localhost:8770", "sec-fetch-site: cross-site", OPENED]),
-        # one that is good does not hide one that is not
+        # A valid header does not mask an invalid one.
         (False, "GET", ["host: localhost", "host: evil.example"]),
         (False, "GET", ["host: evil.example", "host: localhost"]),
         (False, "POST", ["host: localhost", "origin: http://localhost", "origin: null"]),
@@ -200,7 +200,7 @@ async def test_with_tokens_a_node_answers_under_any_name(services: Services) -> 
 
 
 async def test_no_page_takes_the_channel_of_a_node(client: httpx.AsyncClient, services: Services) -> None:
-    """Beyond loopback browsers say little with a GET, and this one has an effect."""
+    """Beyond loopback, browsers send few identifying headers with a GET, and this GET has a side effect."""
     services.links.tunnel_server = TunnelServer(lambda: "1")
     answer = await client.get("/relay/channel?node_id=gpu-1", headers={"user-agent": "Mozilla/5.0 (X11)"})
     assert (answer.status_code, answer.json()["code"]) == (403, "other_site")

@@ -1,4 +1,4 @@
-"""The HTTP port against clients that are slow, greedy, silent or speak something else, over real sockets."""
+"""Tests the HTTP port over real sockets against slow, greedy, idle and non-HTTP clients."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ class Answer:
 
     @property
     def problem(self) -> tuple[int, str]:
-        """Status and code of a problem document."""
+        """Return the status and code of a problem document."""
         assert self.headers["content-type"] == "application/problem+json"
         return self.status, json.loads(self.body)["code"]
 
 
 class Raw:
-    """One TCP connection with nothing between."""
+    """A raw TCP connection without an HTTP client."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
@@ -56,7 +56,7 @@ class Raw:
         return Answer(int(first.split(" ")[1]), headers, await self.reader.readexactly(length))
 
     async def ended(self) -> bytes:
-        """What still came before the other side closed."""
+        """Return the remaining bytes received before the peer closed the connection."""
         data = b""
         with contextlib.suppress(ConnectionError):
             while chunk := await self.reader.read(1 << 16):
@@ -66,7 +66,7 @@ class Raw:
 
 @dataclass
 class Port:
-    """A server whose clock stands still until the test advances it."""
+    """A server whose clock advances only when the test advances it."""
 
     number: int
     limits: ConnectionLimits
@@ -226,7 +226,7 @@ class TestWhatIsUnusual:
         assert [(await raw.answer()).status for _ in range(3)] == [200, 200, 404]
         flood = await port.open()
         flood.say(f"{GET}\r\n" * 50)
-        # One is at work and four wait.
+        # One request is being processed and four are queued.
         assert [(await flood.answer()).status for _ in range(5)] == [200] * 5
         assert (await flood.answer()).problem == (429, "busy")
         assert await flood.ended() == b""
@@ -268,7 +268,7 @@ class TestWhatIsUnusual:
 class TestSlowAndSilent:
     @pytest.mark.parametrize("reused", [False, True])
     async def test_headers_that_trickle_are_ended_in_time(self, port: Port, reused: bool) -> None:
-        """The time for the headers starts with their first byte, also just before the idle limit."""
+        """The header timeout starts with the first byte, even if that byte arrives just before the idle timeout."""
         raw = await port.open()
         await until(lambda: port.connections.open)
         if reused:
@@ -375,7 +375,7 @@ class TestTogether:
 
 
 class System:
-    """A system's limit of open files. One that is macOS takes no more than OPEN_MAX, though it calls it unlimited."""
+    """A fake open file limit. macOS reports the limit as unlimited but accepts at most OPEN_MAX."""
 
     def __init__(self, soft: int, hard: int, most: int = 1 << 30) -> None:
         self.soft, self.hard, self.most = soft, hard, most

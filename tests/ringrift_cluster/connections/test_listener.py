@@ -1,4 +1,4 @@
-"""Connections are accepted within limits, under TLS and without, whoever stands at the port."""
+"""The listener accepts connections within its limits, with and without TLS, even when clients misbehave."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ async def test_a_crowd_without_tls_stays_within_the_open_files_and_others_are_se
 
     async with serving(services, None, limits=ConnectionLimits(connections=20)) as (port, connections):
         before = files()
-        # They wait in the kernel until the loop turns.
+        # The connections wait in the kernel's backlog until the event loop runs.
         crowd = [socket.create_connection(("127.0.0.1", port)) for _ in range(120)]
         most, asking = 0, asyncio.create_task(status_of(port, None))
         while not asking.done():
@@ -163,7 +163,7 @@ async def test_without_file_handles_the_idlest_connection_gives_way(
             return await accept(listener)
 
         monkeypatch.setattr(loop, "sock_accept", without_handles)
-        # The listener waits with the old call for the first of them.
+        # The listener's pending call, made before the patch, accepts the first of these connections.
         for _ in range(2):
             assert await status_of(port, None) == 200
         assert connections.refusals["too_many_connections"] >= 1

@@ -1,4 +1,4 @@
-"""The development cluster's own parts: where it runs, what it shows, what it says at the end."""
+"""Tests of the demo cluster's ports, directories, display and final summary."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.support.preloaded import Preloaded
 
 
 def plan(voters: int = 3, followers: int = 2) -> DemoPlan:
-    """A plan on ports that nobody else gets."""
+    """Return a plan with ports reserved for this test."""
     return DemoPlan(free_block(PORTS_PER_NODE * (voters + followers)), voters, followers)
 
 
@@ -79,7 +79,7 @@ def test_taken_ports_move_a_new_cluster_to_the_next_block(tmp_path: Path) -> Non
     wanted = plan()
     with socket.create_server(("127.0.0.1", wanted.base_port)):
         made = prepare(tmp_path / "demo", wanted, fresh=False)
-    # Other programs may have ports of the next block.
+    # Other programs may be using ports in the next block.
     blocks, beside = divmod(made.base_port - wanted.base_port, 100)
     assert blocks >= 1
     assert not beside
@@ -106,7 +106,7 @@ def test_the_end_finds_the_workload_of_a_node_that_died_just_before(tmp_path: Pa
         start("RINGRIFT_KEEPER", inside) as shim,
         start("RINGRIFT_JOB_DIR", tmp_path / "demonstration") as stranger,
     ):
-        # No node is there any more: the one that could end these two waits for its restart.
+        # No node is running: the node that could stop these two processes is waiting for its restart.
         nodes = NodeProcesses(plan(), tmp_path / "demo", 1)
         assert nodes.stop() == []
         assert nodes.end_job_processes() == 2

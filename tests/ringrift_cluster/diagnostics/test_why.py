@@ -1,4 +1,4 @@
-"""Why something waits or idles: the reasons agree with what the next placement does."""
+"""The reported reasons why an item waits or a node is idle must agree with the next placement."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def idle(cluster: Cluster | Fleet, name: str = "a") -> Why:
 
 
 def reason(cluster: Cluster, work: str = "w1") -> tuple[str, str]:
-    """The sentence and the code of the first reason."""
+    """Return the message and code of the first reason."""
     found = why(cluster, work)
     return found.sentence, found.reasons[0].code if found.reasons else ""
 
@@ -78,11 +78,11 @@ def test_work_goes_to_the_nodes_that_have_its_program() -> None:
     assert {one.peer for one in place_work(cluster.when(node("b")).state)} == {"b"}
 
 
-# --- whatever the state -----------------------------------------------------------------------------
+# Properties of any state
 
 
 def check(state: State) -> None:
-    """Who has no reason is placed next, and nobody else; a node without one gets something."""
+    """Check that exactly the items without a reason are placed next, and that a node without a reason gets work."""
     enabled = state.controller("placement").enabled
     commands = [one for one in place_work(state) if isinstance(one, PlaceWork)] if enabled else []
     told = Reasons(state)
@@ -97,7 +97,7 @@ def check(state: State) -> None:
 
 
 class Told(Histories):
-    """Random histories of the whole state machine, and what is said in each of their states."""
+    """Random state machine histories that check the reported reasons in every state."""
 
     @invariant()
     def the_reasons_are_what_placement_does(self) -> None:

@@ -1,4 +1,4 @@
-"""What a new cluster begins with, and where it must not begin."""
+"""Tests of a new cluster's initial configuration, and of the checks that prevent an installation."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ OURS = {"release": "1", "authority": hashlib.sha256(CA).hexdigest()}
         ({"release": "1"}, True, "/n/a"),
         ({"release": "1", "authority": "another"}, True, "/n/a"),
         ({"release": "1", "authority": "another"}, False, ""),
-        ({"authority": "another"}, True, ""),  # it was never started
+        ({"authority": "another"}, True, ""),  # The node was never started.
         ({"taken": [8771]}, False, "8771"),
-        ({**OURS, "taken": [8770, 8771], "pid": 7}, True, ""),  # by this node itself
+        ({**OURS, "taken": [8770, 8771], "pid": 7}, True, ""),  # The ports are used by this node itself.
         ({"platform": "darwin-arm64"}, False, "Linux"),
     ],
 )
@@ -84,7 +84,7 @@ def test_a_voter_listens_at_its_address_or_everywhere_where_its_machine_does_not
         assert listening_place("192.0.2.1", [taken]) == ("0.0.0.0", [taken])
     assert listening_place("127.0.0.1", [taken]) == ("127.0.0.1", [])
     assert listening_place("localhost", []) == ("localhost", [])
-    # A machine often has its own name at 127.0.1.1, where nobody else reaches it.
+    # A machine's own host name often resolves to 127.0.1.1, which other machines cannot reach.
     found = {"node1": "127.0.1.1", "node2": "127.0.0.1"}
     monkeypatch.setattr(socket, "getaddrinfo", lambda host, *_, **__: [(0, 0, 0, "", (found[host], 0))])
     assert [listening_place(host, [])[0] for host in found] == ["0.0.0.0", "0.0.0.0"]

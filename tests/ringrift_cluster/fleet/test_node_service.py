@@ -1,4 +1,4 @@
-"""How a node is kept running on its machine, with stand-ins for systemd."""
+"""Tests of how a node is supervised on its machine, with a fake systemd."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ODD = """odd % $HOME "quo'ted" \\ back; ü"""
 
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Path]:
-    """Makes this machine one with systemd, on which john.doe has logged in; returns the folder of the stand-ins."""
+    """Simulate a machine with systemd on which john.doe is logged in, and return the directory of the fakes."""
 
     def made(*facts: str) -> Path:
         folder = stand_ins(tmp_path / "bin", *facts)
@@ -88,7 +88,7 @@ def test_the_reason_of_a_failure_is_known_also_where_the_journal_is_not(machine,
     assert node.do_log({})["lines"][-1] == "ringrift-node: n has no disk"
 
 
-# The program that starts `keep` ends right after.
+# The process that starts `keep` exits immediately afterwards.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_node_that_the_script_kept_goes_over_to_systemd(machine, tmp_path):
     folder = machine("no-user", "lingering")

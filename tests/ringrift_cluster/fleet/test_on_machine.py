@@ -1,4 +1,4 @@
-"""What the program on a machine does to a node's directory."""
+"""Tests of how the remote installer changes a node's directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ wheel_of = cache(wheel.of_this_code)
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installation:
-    """A directory whose libraries are those of the tests."""
+    """Return an installation that uses the libraries of the test environment."""
     monkeypatch.setattr(Service, "_kind", staticmethod(lambda: "process"))
     lend_libraries(tmp_path / "n")
     return Installation(str(tmp_path), "n")
@@ -105,7 +105,7 @@ def test_an_installation_waits_for_the_one_that_is_under_way(
         def say(sentence: str) -> None:
             if not told:
                 told.append(sentence)
-                fcntl.flock(held, fcntl.LOCK_UN)  # the other one ends
+                fcntl.flock(held, fcntl.LOCK_UN)  # The other installation finishes.
 
         monkeypatch.setattr(node_service, "say", say)
         assert prepare(node, wheel_of("1.0"), {"port": 1})

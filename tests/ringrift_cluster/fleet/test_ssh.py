@@ -1,4 +1,4 @@
-"""Whose host key is trusted, against a real SSH server."""
+"""Tests host key verification against a real SSH server."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ async def test_what_takes_long_is_told_meanwhile(server: Sshd, tmp_path: Path, m
 
 
 def configured(server: Sshd, tmp_path: Path, more: str = "", key_file: Path | None = None) -> Access:
-    """The way in of somebody whose `ssh gpubox` works."""
+    """Return the SSH access settings of a user for whom `ssh gpubox` works."""
     config = tmp_path / "ssh_config"
     config.write_text(
         f"# Büro\nHost gpubox door\n  HostName 127.0.0.1\n  Port {server.port} # rented\n  User {server.user}\n"
@@ -193,7 +193,7 @@ async def test_a_locked_key_is_named_and_the_agent_unlocks_it(
     locked = tmp_path / "locked"
     shutil.copy(openssh.key_file, locked)
     subprocess.run(["ssh-keygen", "-q", "-p", "-N", "a secret", "-f", locked], check=True, capture_output=True)
-    # The configuration names the key, or the machine does.
+    # The key is specified either in the SSH configuration or in the machine's entry.
     ways = ((Machine(address="gpubox"), locked), (Machine(address="gpubox", key_file=str(locked)), tmp_path / "none"))
     monkeypatch.setenv("SSH_AUTH_SOCK", str(tmp_path / "agent"))
     for machine, key_file in ways:

@@ -1,4 +1,4 @@
-"""Which machines get a release, in which order, and what happens when it does not work."""
+"""Tests of which machines receive a release, in which order, and how failures are handled."""
 
 from __future__ import annotations
 
@@ -66,18 +66,18 @@ def test_a_voter_is_restarted_only_while_the_others_have_a_majority(states, may)
 
 
 class Site:
-    """Machines, and the cluster that their nodes make."""
+    """Simulated machines and the cluster formed by their nodes."""
 
     def __init__(self, **faults: str) -> None:
-        #: machine to what is wrong with it: unreachable, bad (the new release does not run there), broken (no one does)
+        #: Fault by machine: unreachable, bad (the new release does not run) or broken (no release runs).
         self.faults = faults
         self.running = dict.fromkeys(("v1", "v2", "v3", "f1", "f2"), "0.2.0-x")
-        #: the release with which each was ready
+        #: The last release with which each node became ready.
         self.proven = dict(self.running)
         self.installed: set[str] = set()
-        #: by machine, the files that came with the release
+        #: Files delivered with the release, by machine.
         self.files: dict[str, set[str]] = {}
-        #: machines on which the node has not taken its settings yet
+        #: Machines whose node has not loaded its new settings yet.
         self.changed: set[str] = set()
         self.down: set[str] = set()
         self.restarts: list[str] = []
@@ -180,7 +180,7 @@ def test_a_voter_on_which_it_fails_is_the_last_one_that_gets_it():
 def test_what_an_interrupted_update_has_left_is_done_by_the_next_one():
     site = Site()
     for name in ("f1", "v3"):
-        # The release was chosen, and the node ended.
+        # The release was selected, and then the node exited.
         site.running[name] = NEW.release
         site.down.add(name)
     assert set(updated(site).values()) == {UpdateOutcome.UPDATED}
@@ -203,7 +203,7 @@ def test_a_node_that_was_shut_down_is_started_or_called_down_and_never_unchanged
     found = updated(site, restart=False)
     assert {name for name, outcome in found.items() if outcome is UpdateOutcome.DOWN} == site.down
     assert UpdateOutcome.DOWN not in update.GOOD
-    # Voters that are down come back although they have no majority.
+    # Stopped voters are restarted even though there is no quorum.
     found = updated(site)
     assert {name for name, outcome in found.items() if outcome is UpdateOutcome.STARTED} == {"f1", "v2", "v3"}
     assert {found["f2"], found["v1"]} == {UpdateOutcome.UNCHANGED}

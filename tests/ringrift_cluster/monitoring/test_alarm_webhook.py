@@ -1,4 +1,4 @@
-"""Alarms that are sent to a webhook, here one of the test's own."""
+"""Tests of alert delivery to a local test webhook."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ FAILED = Alarm.of("failed_tests", 1, "1 candidates have no verdict", ": password
 
 
 class Webhook:
-    """A receiver that can refuse."""
+    """A webhook receiver that can reject requests."""
 
     def __init__(self) -> None:
         self.got: list[dict[str, Any]] = []
@@ -40,7 +40,7 @@ class Webhook:
 
 
 class Told:
-    """The alerts of one voter, on a clock of the test."""
+    """The alert sender of one voter, with a fake clock."""
 
     def __init__(self, services: Services) -> None:  # noqa: F811
         self.now_s = 0.0
@@ -64,7 +64,7 @@ class Told:
 
 @pytest.fixture
 def replica() -> MemoryReplica:
-    """One of a cluster in which nothing is wrong."""
+    """Return a replica of a healthy cluster."""
     return MemoryReplica()
 
 

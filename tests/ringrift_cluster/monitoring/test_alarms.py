@@ -1,4 +1,4 @@
-"""Alarms are found once for all who ask, for longer in a larger cluster, and at once in a small one."""
+"""Alerts are cached for all callers, for longer in larger clusters. Small clusters get current results."""
 
 from __future__ import annotations
 

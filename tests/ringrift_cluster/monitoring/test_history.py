@@ -1,4 +1,4 @@
-"""Figures over time: how they are kept, and what they warn of."""
+"""Tests of metric history storage and of trend alerts."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ async def test_the_games_of_a_young_cluster_are_those_that_were_counted(
     replica: MemoryReplica,  # noqa: F811
     store: HistoryStore,
 ) -> None:
-    """Also of a config that played for the first time after the first note."""
+    """Include a config whose first game was played after the first sample."""
     wall_ms = NOW_MIN * 60_000
     services.wall_ms, services.history = lambda: wall_ms, store
     recorder = HistoryRecorder(replica, services.ratings, store, lambda: wall_ms)

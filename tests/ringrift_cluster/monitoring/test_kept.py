@@ -1,4 +1,4 @@
-"""An answer is found once for all who ask for a while, each question by itself."""
+"""A result is cached per key for a limited time and shared by all callers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Alarms about work that waits while nothing of its kind runs."""
+"""Tests of alerts for pending work of a type that has no running jobs."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ RATING = item("rating", "evaluation", config=CONFIG)
 
 
 def busy(*steps: Step, slots: int = 1) -> Cluster:
-    """A node that plays for the next training, while a rating waits."""
+    """Return a cluster whose node runs selfplay for the next training job while a rating item waits."""
     play = item("s", config=CONFIG, priority=50), bound("s", "a"), started("s")
     return given(RaiseFeatureLevel(2), game_config(), template(), node("a", slots=slots), *steps, *play, RATING)
 

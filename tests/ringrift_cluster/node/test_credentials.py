@@ -1,4 +1,4 @@
-"""What a node shows at other nodes' doors, and how it comes by a token of its own."""
+"""Tests of how a node authenticates to other nodes and obtains its own token."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def test_a_node_with_the_configured_token_keeps_a_token_of_its_own() -> No
 
 
 class Door:
-    """Voters that answer POST /tokens/join one after the other with what is in `answers`."""
+    """Fake voters that respond to POST /tokens/join with the entries of `answers`, in order."""
 
     def __init__(self, *answers: tuple[int, str]) -> None:
         self.answers = list(answers)
@@ -166,13 +166,13 @@ def test_why_a_node_waits_is_logged_once_and_asked_ever_more_rarely(
 def test_under_tls_no_token_leaves_for_an_address_without_it() -> None:
     one = NodeAuth("n", "root", "own", ("http://10.0.0.1:8770",), requires_tls=True)
     assert shown(one, "https://10.0.0.1:8770/") == "Bearer own"
-    # A voter that has not said yet that it has moved, and a node that has not: both are asked under TLS.
+    # TLS is used for both a voter and a node that have not yet announced their switch to TLS.
     for url in ("http://10.0.0.1:8770/", "http://10.0.0.9:8770/artifacts/x"):
         for headers in ({}, {"authorization": "Bearer caller"}):
             request = next(one.auth_flow(httpx.Request("GET", url, headers=headers)))
             assert str(request.url) == url.replace("http:", "https:")
             assert "authorization" in request.headers
-    # One that has no token yet has nothing to show, and passes none on.
+    # A node without a token sends no credentials and forwards none.
     bare = NodeAuth("n", None, None, ("http://10.0.0.1:8770",), requires_tls=True)
     forwarded = httpx.Request("GET", "http://10.0.0.1:8770/", headers={"authorization": "Bearer caller"})
     assert "authorization" not in next(bare.auth_flow(forwarded)).headers

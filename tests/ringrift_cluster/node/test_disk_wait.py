@@ -1,4 +1,4 @@
-"""A node whose disk cannot be used waits, answers why, and begins anew; another directory is not waited for."""
+"""A node with an unusable disk waits, reports why and restarts, but only if it has used the directory before."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Voters compare digests, and the one that stands alone says so."""
+"""Voters compare state digests, and a voter that differs from the majority reports its divergence."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_only_a_majority_of_refusals_convicts_a_voter(refused: int, voters: int,
 
 
 def compared(tmp_path: Path, *, strays: int = 0, behind: bool = False, down: tuple[str, ...] = ()) -> list[list[str]]:
-    """Three voters with one log, `strays` of which then took another entry; what each said after a round."""
+    """Return each of three voters' reports after a comparison round in which `strays` voters have diverged."""
 
     async def story() -> list[list[str]]:
         voters = {name: Voter(name, tmp_path) for name in "abc"}

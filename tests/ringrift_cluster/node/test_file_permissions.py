@@ -1,4 +1,4 @@
-"""A data directory that others may enter shows them nothing."""
+"""Other users cannot read a node's files, even if they can enter its data directory."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.cluster import NodeProcess, eventually, free_ports
 
 
 def open_to_others(folder: Path) -> set[str]:
-    """The names in a directory that others can read or enter."""
+    """Return the entries of a directory that other users can read or enter."""
     return {path.name for path in folder.iterdir() if path.stat().st_mode & 0o077}
 
 

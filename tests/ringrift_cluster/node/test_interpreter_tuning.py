@@ -1,4 +1,4 @@
-"""What a node process does before it has threads."""
+"""Tests of the interpreter setup that a node performs before it starts threads."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ringrift_cluster.node import interpreter_tuning
 from statemachine.commands.work import AddWork
 from statemachine.settings.templates import Template
 
-#: types that nobody has used, decoded for the first time by four threads at once
+#: A script in which four threads concurrently decode types that have not been used before.
 RACE = """
 import sys, threading
 from typing import Annotated

@@ -1,4 +1,4 @@
-"""Each election is noted once, by who won it."""
+"""The winner of each election records the election once."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def test_each_term_that_a_voter_leads_is_noted_once(monkeypatch, caplog) -
     replica.refusing = None
     await turns()
     assert elections(replica) == [("a", "1"), ("a", "3")]
-    # Whether that one is in the log is not known; two events of one election would be one too many.
+    # The event may already be in the Raft log, and an election must not be recorded twice.
     replica.refusing = OutcomeUnknown("leadership moved")
     replica.pretend(term=4)
     await turns()

@@ -1,4 +1,4 @@
-"""What a node says of its agent."""
+"""Tests of the status that a node reports for its agent."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines: one line an event, and what is logged can be read back from it."""
+"""Each log event is one line, from which the logged values can be parsed."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from ringrift_cluster.node.log_format import LogfmtFormatter
 ROOT = Path(__file__).resolve().parents[3]
 ROOMS = ("ringrift_cluster", "executors", "statemachine")
 METHODS = {"debug", "info", "warning", "error", "exception", "critical", "log"}
-#: the fields that each line has beside those of its call
+#: Fields that every line has in addition to those of its log call.
 GIVEN = ["time", "level", "node", "logger"]
 
 FIELD = re.compile(r'([a-z_]+)=("(?:[^"\\]|\\.)*"|[^\s"=]+)(?: |\Z)')
-#: one field of a call's form: a conversion, a plain word, or words between quotes
+#: One field of a log format string: a conversion specifier, a plain word or quoted text.
 FORM = re.compile(r'([a-z_]+)=(?:%s|%d|%g|%\.\df|[\w.-]+|"[\w .,:;`\'-]+")(?: |\Z)')
 
 
 def read(line: str) -> dict[str, str]:
-    """The fields of a line; fails when anything of it is no field, or when a key is there twice."""
+    """Parse the fields of a line. Fail on text that is not a field, and on duplicate keys."""
     found: dict[str, str] = {}
     at = 0
     while at < len(line):
@@ -95,7 +95,7 @@ def test_a_library_s_sentence_is_an_event_too(form: object) -> None:
 
 
 def calls() -> Iterator[tuple[str, ast.Call]]:
-    """Each log call of the product, with its place."""
+    """Yield each log call in the product code with its location."""
     for room in ROOMS:
         for path in sorted((ROOT / room).rglob("*.py")):
             source = path.read_text()
@@ -112,7 +112,7 @@ def calls() -> Iterator[tuple[str, ast.Call]]:
 
 
 def complaint(call: ast.Call) -> str | None:
-    """What is not right about a log call's form and the number of its values."""
+    """Return the problem with a log call's format string or argument count, if any."""
     assert isinstance(call.func, ast.Attribute)
     form, *values = call.args[1:] if call.func.attr == "log" else call.args
     if not (isinstance(form, ast.Constant) and isinstance(form.value, str)):

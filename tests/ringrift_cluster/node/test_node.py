@@ -1,4 +1,4 @@
-"""How a node meets trouble with its agent, its cluster and its own leaving."""
+"""Tests of how a node handles failures of its agent, its cluster and its own shutdown."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from tests.support.messages import mentions, naming
 
 
 class StubAgent:
-    """Joins and does what it is told by `life`."""
+    """An agent that joins and then runs `life`."""
 
     def __init__(self, life: Callable[[], Any], joined: bool) -> None:
         self.context = SimpleNamespace(data_dir=Path())
@@ -143,7 +143,7 @@ async def test_an_agent_that_is_refused_takes_its_node_down_and_is_not_followed(
     executor = LocalAgent(MemoryReplica(), lambda _: StubAgent(refused, joined=True))  # type: ignore[arg-type, return-value]
     await AgentPart(executor, one.shutdown, one.config.data_dir).run()
     assert one.shutdown.begun()
-    await executor.run()  # nothing is hired any more
+    await executor.run()  # No new agent is started.
     assert one.shutdown.exit_code == EXIT_SETUP
     assert "a newer process of f1 has joined" in capsys.readouterr().err
 
@@ -192,7 +192,7 @@ def test_a_follower_whose_voter_is_itself_ends_with_a_sentence(one: Node, capsys
     asked: list[str] = []
 
     def voter(request: httpx.Request) -> httpx.Response:
-        # Another node has the address at first, or nobody.
+        # At first, the address belongs to another node or is unused.
         asked.append(str(request.url))
         return httpx.Response(200, json={"node_id": "f1" if len(asked) > 1 else "a"})
 
@@ -296,7 +296,7 @@ def test_a_hangup_ends_no_node_at_any_time(tmp_path: Path) -> None:
     try:
         assert voter.process is not None
         pid = voter.process.pid
-        # Its interpreter has begun with our first lines once it no longer has the default for the signal.
+        # A non-default signal handler shows that the node's startup code has begun to run.
         eventually(lambda: catches(pid, signal.SIGHUP), "the node to take the signal")
 
         def heard() -> bool:
@@ -312,7 +312,7 @@ def test_a_hangup_ends_no_node_at_any_time(tmp_path: Path) -> None:
 
 
 def catches(pid: int, number: int) -> bool:
-    """Whether a process has a handler for a signal."""
+    """Return whether a process has a handler for a signal."""
     (caught,) = re.findall(r"SigCgt:\s*([0-9a-f]+)", Path(f"/proc/{pid}/status").read_text())
     return bool(int(caught, 16) >> (number - 1) & 1)
 
@@ -378,7 +378,7 @@ def test_a_node_that_ends_in_a_terminal_tells_how_to_end_its_jobs(tmp_path: Path
     screen, terminal = pty.openpty()
 
     def ended(*more: str) -> str:
-        """What the node says at its end in a terminal, once its job runs."""
+        """Return the node's terminal output when it exits while its job is running."""
         command = [*voter.command(), "--log-level", "error", *more]
         process = PatchedNode(partial(write_to_terminal, os.ttyname(terminal)), command, voter.log_path)
         try:

@@ -1,4 +1,4 @@
-"""The log of a node that does not vote yet."""
+"""Tests of the Raft log of a learner, a node that does not vote yet."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Adopting a checkout: its stages become settings, and are tried on each other's files."""
+"""Adopting a checkout turns its stages into settings and tests each stage on the outputs of earlier stages."""
 
 from __future__ import annotations
 
@@ -142,7 +142,7 @@ def test_an_evaluation_that_names_wins_alone_is_told_what_else_it_needs(checkout
 
 
 def test_the_evaluation_is_tried_beside_the_others_where_a_core_is_free(checkout: Path, tmp_path: Path) -> None:
-    # A program of the checkout is a process of its own, which has nothing but the file to wait for.
+    # The checkout's program runs in a separate process, so it can synchronize only through a file.
     wait = "import os, time\nwhile not os.path.exists({!r}): time.sleep(0.02)\n"
     (checkout / "match.py").write_text(wait.format(str(tmp_path / "packed")) + PROGRAMS["match.py"])
     (checkout / "pack.py").write_text(PROGRAMS["pack.py"] + f"; open({str(tmp_path / 'packed')!r}, 'w')")

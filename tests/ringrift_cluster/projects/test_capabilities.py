@@ -1,4 +1,4 @@
-"""Adopting tries what programs can do and how fast they are, and the sizes of the loop follow from that."""
+"""Adoption measures the capabilities and speed of a project's programs, and sizes the training loop accordingly."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ringrift_cluster.projects.sizing import ProgramSpeed, choose
 from ringrift_cluster.projects.stage_trials import TrialObserver, try_stages
 from tests.support.messages import mentions
 
-#: an engine with options of its own and four verbs; a match of equal players is won by who begins
+#: An engine with custom options and four subcommands. Between equal players, the first player wins.
 ENGINE = """
 import random, sys
 verb, *words = sys.argv[1:]
@@ -52,7 +52,7 @@ seats_a = 1
 
 
 def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Abilities]:
-    """What the trials find of the engine when its source or its file is changed in these places."""
+    """Return the capabilities detected after applying the changes to the engine's source or project file."""
     checkout = place / "checkout"
     checkout.mkdir()
     for name, text in {"engine.py": ENGINE, manifest.FILE: FILE}.items():
@@ -67,7 +67,7 @@ def found_in(place: Path, changes: dict[str, str]) -> tuple[manifest.Project, Ab
 
 
 def test_a_baseline_that_plays_stays_and_seats_that_do_not_rotate_are_found(tmp_path: Path) -> None:
-    # A selfplay that draws its own random numbers needs no seed.
+    # A selfplay program that seeds its own random numbers needs no seed option.
     checkout, found = found_in(tmp_path, {" chance={seed}": "", 'random.seed(given["chance"])': "random.seed()"})
     assert "{seed}" not in "; ".join(found.notes)
     assert not found.failed
@@ -95,7 +95,7 @@ def test_programs_that_ignore_what_they_are_told_are_found(tmp_path: Path) -> No
 
 
 def test_a_selfplay_without_a_seed_that_repeats_itself_is_told_to_take_one(tmp_path: Path) -> None:
-    # Only with the same model are its games the same.
+    # The games are identical only when the model is the same.
     changes = {" chance={seed}": "", 'random.seed(given["chance"])': 'random.seed(open(given["net"]).read())'}
     _, found = found_in(tmp_path, changes)
     assert "{seed}" in "; ".join(found.notes)

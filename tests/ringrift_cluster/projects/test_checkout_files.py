@@ -1,4 +1,4 @@
-"""Which files of a checkout travel."""
+"""Tests of which files of a checkout are uploaded."""
 
 from __future__ import annotations
 

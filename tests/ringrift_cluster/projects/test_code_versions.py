@@ -1,4 +1,4 @@
-"""A version of a project's code, packed, built and tried away from its checkout."""
+"""Tests of packing, building and running a project version outside its checkout."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def tried(checkout: Path, place: Path) -> dict[str, str]:
-    """The problems of the stages, in the packed version."""
+    """Run the stages in the packed version and return their problems."""
     found = manifest.find(checkout, "")
     place.mkdir()
     there = code_versions.unpack(found, code_versions.pack(found, place), place)

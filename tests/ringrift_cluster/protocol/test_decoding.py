@@ -1,4 +1,4 @@
-"""Errors of requests name the fields that there are; other names of fields are taken."""
+"""Request decoding errors list the valid fields, and field aliases are accepted."""
 
 from __future__ import annotations
 

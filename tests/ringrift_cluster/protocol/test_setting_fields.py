@@ -1,4 +1,4 @@
-"""Fields of settings as people type them become what JSON has in their place."""
+"""Tests of converting command-line values of setting fields to their JSON types."""
 
 from __future__ import annotations
 

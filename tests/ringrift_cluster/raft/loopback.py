@@ -75,9 +75,10 @@ class Loopback:
         return leader
 
     async def of_leader(self, order: Callable[[RaftReplica], Awaitable[A]]) -> A:
-        """What the leader answers to an order that only a leader takes and that may be repeated.
+        """Send an idempotent leader-only request to the current leader and return the response.
 
-        Leadership may move between finding the leader and asking it, for example after the leader was removed.
+        Leadership may move between finding the leader and sending the request, for example after the leader was
+        removed.
         """
         while True:
             try:

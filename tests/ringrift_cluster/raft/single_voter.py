@@ -1,7 +1,7 @@
-"""One voter alone: messages in by hand, messages out in a list, time by hand, a disk in memory.
+"""A harness for a single voter, with injected messages, recorded output, a manual clock and an in-memory disk.
 
-`Guarded` is our voter; `Stock` is pysyncobj as it comes (with the same clock and an in-memory journal), for
-the tests that show what each correction is for.
+`Guarded` is this project's voter. `Stock` is unmodified pysyncobj (with the same clock and an in-memory journal), for
+the tests that show why each correction is needed.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Time:
 
 
 class Guarded:
-    """Our voter `a` among a, b, c, admitted and connected to both unless told otherwise."""
+    """Voter `a` of the cluster a, b, c. By default it is admitted and connected to both peers."""
 
     def __init__(
         self,
@@ -114,7 +114,7 @@ class Guarded:
 
     def send(self, peer: str, message: Message) -> None:
         if isinstance(message, AppendReply):
-            # No test here is about how far the machine stands.
+            # These tests do not depend on the applied index.
             message = replace(message, applied=0)
         self.sent.append((peer, message))
 
@@ -127,19 +127,19 @@ class Guarded:
         self.node.commit()
 
     def get(self, peer: str, *messages: Message) -> None:
-        """Messages of a peer, and one whole turn."""
+        """Deliver messages from a peer and run one iteration of the voter's loop."""
         for message in messages:
             self.node.deliver(peer, message)
         self.turn()
 
     def take(self, kind: type[M]) -> list[tuple[str, M]]:
-        """Messages of one kind sent since the last call."""
+        """Return the messages of one type sent since the last call."""
         found = [(peer, m) for peer, m in self.sent if isinstance(m, kind)]
         self.sent = [(peer, m) for peer, m in self.sent if not isinstance(m, kind)]
         return found
 
     def wait(self, seconds: float) -> None:
-        """Let time pass in small steps, with a turn after each."""
+        """Advance the clock in small steps, running one loop iteration after each step."""
         for _ in range(int(seconds / 0.025)):
             self.time.now += 0.025
             self.turn()
@@ -158,7 +158,7 @@ class Guarded:
         raise AssertionError("no election was won")
 
     def follow(self, term: int = 1, last: int = 1, commit: int = 1) -> None:
-        """Take entries 2 to `last` of `term` from leader b."""
+        """Receive entries 2 to `last` of `term` from leader b."""
         self.get("b", AppendEntries(term, commit, 1, 0, entries(2, last, term)))
         self.sent.clear()
 
@@ -208,7 +208,7 @@ class Stock(pysyncobj_adapter.private_syncobj.SyncObj):
         return found
 
     def append(self, term: int, prev: int, prev_term: int, new: list[tuple[bytes, int, int]], commit: int = 1) -> None:
-        """What leader b would send."""
+        """Deliver an AppendEntries message from leader b."""
         self.get(
             "b",
             {

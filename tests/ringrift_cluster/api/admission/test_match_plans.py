@@ -1,4 +1,4 @@
-"""Tournaments and tests of two players over HTTP: what people type, and what they are told."""
+"""Tests of request validation and responses for tournaments and head-to-head tests."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ FIRST, SECOND = f"{CHAMPION}@policy-only", f"{DIGEST}@policy-only"
 
 @pytest.fixture
 def replica(replica: MemoryReplica) -> MemoryReplica:
-    """The config plays with the built-in program, so its players are known."""
+    """Configure the built-in program for the config, so that its players are known."""
     config = replica.machine.state.config(CONFIG)
     assert config is not None
     gate = Gate(Stage(template="evaluation"))
@@ -268,7 +268,7 @@ OLD, NEW = ProjectVersion("a" * 64, commit="1a2b3c4d5e6f7081"), ProjectVersion("
 
 @pytest.fixture
 def project(newest: None, replica: MemoryReplica) -> None:
-    """The config has a program of a project that plays against people."""
+    """Give the config a project program that can play against humans."""
     config = replica.machine.state.config(CONFIG)
     assert config is not None
     replica.run(

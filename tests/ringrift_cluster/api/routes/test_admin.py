@@ -1,4 +1,4 @@
-"""What operators do over HTTP, and who may."""
+"""Tests of the administrative routes and their authorization."""
 
 from __future__ import annotations
 
@@ -224,7 +224,7 @@ async def test_a_setting_needs_its_feature_level_only_where_it_says_something_ne
 
     monkeypatch.setitem(settings_codec.GROUPS, "controller", Later)
     assert (await put({"enabled": False, "note": ""})).is_success
-    # What is read can be written at a node of an earlier release, which refuses unknown fields.
+    # The returned value must be writable on a node of an earlier release, which rejects unknown fields.
     assert (await client.get("/settings/controller/placement")).json()["value"] == {
         "enabled": False,
         "part": {"size": 0},
@@ -315,7 +315,7 @@ async def test_the_feature_level_is_raised_one_step_and_only_to_what_this_releas
     replica.run(PEER_OF_THE_NEXT_RELEASE)
     assert (await client.get("/admin/feature-level")).json()["not_ready"] == []
     assert await raised(2) == (200, "")
-    assert await raised(2) == (200, "")  # the answer was lost, and it is asked again
+    assert await raised(2) == (200, "")  # Retry after a lost response.
     assert replica.machine.state.cluster.feature_level == 2
     status, detail = await raised(1)
     assert (status, "3" in detail) == (400, True)
@@ -366,7 +366,7 @@ async def test_paths_of_the_old_protocol_say_what_took_their_place(path: str, cl
     real = re.sub(r"\{\w+(:any)?\}", "x", path)
     for method in ("GET", "POST"):
         if (method, path) == ("POST", "/work/claim"):
-            continue  # the one path that is gone for GET alone
+            continue  # The only path that was removed for GET only.
         answer = await client.request(method, real)
         assert answer.status_code == 410
         assert answer.json()["code"] == "gone"

@@ -1,4 +1,4 @@
-"""Files and logs over HTTP: ranges, uploads that are verified, logs of jobs on other nodes."""
+"""Tests of the file and log routes: range requests, verified uploads, and logs of jobs on other nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Branches over HTTP: changes as text and as JSON, versions of the code, and what is refused."""
+"""Tests of the branch routes: changes as text and JSON, code versions, and validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the machine time of the fleet costs, and what it brought."""
+"""Tests of the report on the cost of machine time and the resulting rating gains."""
 
 from __future__ import annotations
 

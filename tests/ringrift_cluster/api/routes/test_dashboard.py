@@ -1,4 +1,4 @@
-"""How the files of the dashboard are served; what they do is in tests/dashboard."""
+"""Tests of serving the dashboard's files. The dashboard's behaviour is tested in tests/dashboard."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_what_a_browser_has_is_not_sent_again(client: httpx.AsyncClient) -
     again = await client.get("/dashboard/main.js", headers={"if-none-match": first.headers["etag"]})
     assert (again.status_code, again.content) == (304, b"")
     plain = await client.get("/dashboard/main.js", headers={"accept-encoding": "identity"})
-    # Two forms of a file have no strong tag in common.
+    # Two representations of a file must not share a strong ETag.
     assert plain.headers["etag"] == first.headers["etag"]
     assert first.headers["etag"].startswith("W/")
 

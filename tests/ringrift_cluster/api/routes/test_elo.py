@@ -1,4 +1,4 @@
-"""What ratings rest on, and how they grew from generation to generation."""
+"""Tests of the routes for match results and rating history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The stream of events: pages, waits, follows, resumes, and honest gaps."""
+"""Tests of the event stream: pagination, long polling, following, resuming and gap reporting."""
 
 from __future__ import annotations
 

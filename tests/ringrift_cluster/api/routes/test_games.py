@@ -1,4 +1,4 @@
-"""Games to look at: which files have some, and what is said where one cannot be shown."""
+"""Tests of listing game files, and of the errors for games that cannot be displayed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All jobs that run can be read, however many there are."""
+"""Tests of pagination through all running jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Models by the names that people give them: where they come from, which are kept, and one that is made again."""
+"""Tests of the model routes: lookup by name, provenance, pinning and reproduction."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ OTHER = "0d" * 32
 
 @pytest.fixture
 def learnt(replica: MemoryReplica, newest: None) -> None:
-    """Another model, whose training was recorded, and one of another config."""
+    """Add a model with a recorded training run, and a model of another config."""
     train(replica, 2, OTHER)
     replica.run(RegisterArtifact("e5" * 32, 5, "model", "hex8_3p", "gpu-1"))
 

@@ -1,4 +1,4 @@
-"""Each stage of the loop says what it does or waits for."""
+"""Each pipeline stage reports its activity or the reason why it is waiting."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_a_first_model_is_validated_before_the_loop_plays_with_it() -> None:
 
 
 def exporting() -> Cluster:
-    """A training waits for its export, which runs."""
+    """Return a cluster in which a training job waits for a running export."""
     cluster = with_export()
     cluster.do(
         *trained("m"), AddHolder(digest_of("m"), "a"), PromoteModel(CONFIG, digest_of("m"), "", Evidence("initial"))

@@ -1,4 +1,4 @@
-"""Versions of a project over HTTP: adding and selecting them, who may, and what is refused."""
+"""Tests of adding and selecting project versions, including authorization and validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower reached through its channel, with a real server for the voter and no way to dial the follower."""
+"""Tests of relaying requests from a real voter server to a follower that accepts no inbound connections."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def bearer(name: str) -> dict[str, str]:
 
 
 def peopled(replica: MemoryReplica) -> MemoryReplica:
-    """A follower f1 with a job, and a token of each scope; f1's own is `node`."""
+    """Add follower f1 with a job, and a token of each scope. The `node` token belongs to f1."""
     replica.run(
         JoinPeer(peer="f1", incarnation=1, boot_id="b", role="follower", address="http://f1:1", facts=PeerFacts()),
         AddWork(work="far", work_type="export"),
@@ -90,7 +90,7 @@ def face(replica: MemoryReplica, folder: Path, orders: list[ShutdownOrder]) -> S
 
 @dataclasses.dataclass
 class Pair:
-    """A voter behind a real server, and a follower that nothing but its channel leads to."""
+    """A voter with a real server, and a follower that is reachable only through its relay channel."""
 
     voter: Services
     follower: Services
@@ -120,7 +120,7 @@ class Pair:
 
 @pytest.fixture
 async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
-    # Each end notices that the other has gone when it sends a keepalive.
+    # Each side detects a disconnection when it sends a keepalive.
     for module in ("asgi_request", "client", "server"):
         monkeypatch.setattr(f"ringrift_cluster.relay.{module}.BEAT_S", 0.1)
     orders: list[ShutdownOrder] = []
@@ -367,7 +367,7 @@ async def test_a_trial_that_says_nothing_is_told_of_and_one_that_fell_ends_its_a
 
 
 def lying(pair: Pair, head: AnswerHead, body: bytes, ends: bool = True) -> None:
-    """From now on the follower answers whatever it is asked with these bytes."""
+    """Make the follower respond to every later request with these bytes."""
 
     async def app(scope: Any, receive: Any, send: Any) -> None:
         headers = [(b"content-type", head.media_type.encode())]
@@ -417,7 +417,7 @@ async def test_a_refusal_that_cannot_be_read_leaves_the_outcome_of_an_order_open
 async def test_a_look_at_a_node_that_never_ends_its_answer_is_broken_off(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Only the deadline of the body is shortened: the head may take as long as the machine needs.
+    # Shorten only the body timeout, because the headers may be slow on a loaded machine.
     monkeypatch.setattr(
         "ringrift_cluster.api.routes.relay.with_deadline", lambda answer, seconds: with_deadline(answer, 0.01)
     )

@@ -1,4 +1,4 @@
-"""What is played next and where, as `GET /schedule` tells."""
+"""Tests of `GET /schedule`, which reports the next configs to play and the nodes that will play them."""
 
 from __future__ import annotations
 

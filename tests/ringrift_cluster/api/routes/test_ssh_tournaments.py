@@ -1,4 +1,4 @@
-"""Tournaments on hosts over HTTP: what is queued, that it is queued once, what a run has come to, and its end."""
+"""Tests of tournaments on SSH hosts: queued items, idempotency, results and cancellation."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_results_are_added_up_once_and_items_say_why_they_are_where_they_a
     assert [item.get("host") for item in now["items"]] == ["h1", "h1", "h2"]
     assert now["items"][1]["failed_on"] == ["h1"]
     assert "the engine crashed" in now["items"][1]["reason"]
-    # A match in the table counts in place of the counts, from the side of the pair's first.
+    # A recorded match replaces the counts, and is reported from the perspective of the pair's first player.
     match = MatchResult("D3", "D2", (Tally(1, 1, 7, 3, 0),))
     replica.run(CompleteJob(*job, match=match))
     assert (await status(client))["pairs"][2] == {

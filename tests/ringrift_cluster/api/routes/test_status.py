@@ -1,4 +1,4 @@
-"""What operators, supervisors and Prometheus read."""
+"""Tests of the status, health, readiness and metrics routes."""
 
 from __future__ import annotations
 
@@ -156,7 +156,7 @@ async def test_metrics_are_what_prometheus_reads(client: httpx.AsyncClient, repl
 
 
 async def numbers(client: httpx.AsyncClient) -> dict[str, float]:
-    """The samples of /metrics that have no labels."""
+    """Return the samples of /metrics that have no labels."""
     families = text_string_to_metric_families((await client.get("/metrics")).text)
     return {sample.name: sample.value for family in families for sample in family.samples if not sample.labels}
 
@@ -243,7 +243,7 @@ async def test_a_heartbeat_that_is_not_taken_says_why(
 
 
 class Unscannable(dict[str, Any]):
-    """A table that can be asked for a row, and for nothing that grows with its size."""
+    """A table that allows row lookups but rejects operations whose cost grows with its size."""
 
     def _refuse(self) -> Any:
         raise AssertionError("the table was scanned")

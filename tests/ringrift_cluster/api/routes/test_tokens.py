@@ -1,4 +1,4 @@
-"""Tokens over HTTP: made, used, traded and revoked."""
+"""Tests of creating, using, exchanging and revoking tokens over HTTP."""
 
 from __future__ import annotations
 

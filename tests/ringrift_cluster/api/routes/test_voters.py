@@ -1,4 +1,4 @@
-"""Who votes, asked when there is no leader."""
+"""Tests of listing the voters when there is no leader."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ URLS = {"a": "http://10.0.0.1:8770", "b": "http://10.0.0.2:8770", "c": "http://1
 
 
 def ask(services: Services, answering: dict[str, ReplicaStatus], leading: VoterList | None = None) -> None:
-    """Let voters answer this node."""
+    """Stub the responses of the other voters to this node."""
 
     def answer(request: httpx.Request) -> httpx.Response:
         name = next(name for name, url in URLS.items() if str(request.url).startswith(url))

@@ -1,4 +1,4 @@
-"""The queue over HTTP: what an old client sends, and what a worker needs."""
+"""Tests of the work queue routes, for legacy clients and for workers."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_a_call_that_lost_its_leader_between_two_entries_does_not_say_that
         answer = await client.post("/work/add", json=items)
     assert (answer.status_code, answer.json()["code"]) == (504, "outcome_unknown")
     assert "500" in answer.json()["detail"]
-    # Nothing was committed: then it is said so.
+    # If nothing was committed, the response reports that nothing changed.
     answer = await client.post("/work/add", json=items)
     assert answer.json()["code"] == problems.REPLICA_CODES[error]
     replica.refusing = None

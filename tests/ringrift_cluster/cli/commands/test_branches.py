@@ -1,4 +1,4 @@
-"""Branches from the command line, on a fleet that has learnt for a while."""
+"""Tests of the branch commands on a fleet that has been training for some time."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Cli = Callable[..., str]
 
 @pytest.fixture
 def fleet() -> Fleet:
-    """Its game has a champion."""
+    """Return a fleet whose game has a champion."""
     made = Fleet(peers=4)
     while GAME not in made.state.index.champions:
         made.turn()

@@ -1,4 +1,4 @@
-"""A drain that is watched: what is shown, and when it is over."""
+"""Tests of monitoring a drain: the progress output and the completion conditions."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ JOB: Any = examples.answer(Job, ())
 
 
 class Script:
-    """A cluster that shows one look after the other; None is a moment without a leader."""
+    """A fake cluster that returns scripted states in order. None represents a moment without a leader."""
 
     def __init__(self, looks: Iterable[tuple[str, ...] | None], draining: bool = True) -> None:
         self._looks = iter(looks)
@@ -132,7 +132,7 @@ def test_monitoring_fails_when_copying_stalls() -> None:
 
 @pytest.fixture
 def stopped(cli: Any, voter: Voter) -> Voter:
-    """A cluster whose node gpu-1 has the only copy of a model, was drained, and has just fallen silent."""
+    """Return a cluster whose drained node gpu-1 has the only copy of a model and has just become unreachable."""
     voter.run(RegisterArtifact(MODEL, 1, "model", "square8_2p", "gpu-1"))
     for words in (("drain", "gpu-1", "--monitor"), ("retire", "gpu-1")):
         assert MODEL[:12] in cli(*words, code=1)

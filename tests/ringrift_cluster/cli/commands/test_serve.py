@@ -80,7 +80,7 @@ def test_serve_runs_a_node_until_it_is_told_to_leave_and_refuses_what_is_taken(t
 
 
 def _answer(port: int, node: Preloaded) -> dict[str, Any]:
-    """The node's status once it leads."""
+    """Return the node's status once it is the leader."""
     from ringrift_cluster.client import Client, ClientError
 
     found: dict[str, Any] = {}

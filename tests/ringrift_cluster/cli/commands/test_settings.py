@@ -1,4 +1,4 @@
-"""`ringrift-node settings` and `feature-level`: how values are typed and what is changed."""
+"""Tests of value parsing and updates in `ringrift-node settings` and `feature-level`."""
 
 from __future__ import annotations
 

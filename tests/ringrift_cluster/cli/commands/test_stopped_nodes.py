@@ -1,4 +1,4 @@
-"""Files of stopped nodes: backups, and the state without a node."""
+"""Tests of commands that work on the files of stopped nodes: backups, state dumps and recovery."""
 
 from __future__ import annotations
 

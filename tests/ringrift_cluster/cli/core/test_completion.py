@@ -1,4 +1,4 @@
-"""What Tab offers, and how a shell is told to ask for it."""
+"""Tests of shell completion candidates and of installing completion."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def tab(url: str, shell: str, *words: str) -> Result:
-    """What a shell is told when Tab is pressed at the end of these words, of which the last may be empty."""
+    """Return the completion output for Tab pressed after these words. The last word may be empty."""
     typed = words[-1] if shell == "fish" else str(len(words))
     asked = {completion.VARIABLE: f"{shell}_complete", "COMP_WORDS": " ".join([completion.NAME, *words])}
     return CliRunner().invoke(

@@ -1,4 +1,4 @@
-"""Tables on terminals of any width, and every command's over a cluster whose names are as long as real ones."""
+"""Tests of table layout at any terminal width, including every command's tables with realistically long names."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.support.feeding import Voter, services_of
 from tests.support.populated import NODES, gpus, populated
 from tests.support.served import served
 
-#: words of CALLS, and what stands for them in this cluster
+#: Substitutions for the arguments of CALLS in this cluster.
 HERE = {"gpu-1": NODES[0], "GPU-0": gpus(NODES[0])[0].uuid, "connect4_2p": "hex8_2p"}
 #: tables that CALLS leaves out
 MORE = (
@@ -69,7 +69,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def check(table: Table, lines: list[str], width: int) -> None:
-    """Everything is there, ids on one line, and only a single id is wider than the terminal."""
+    """Assert that no content is lost, no ID is wrapped, and only a lone ID exceeds the terminal width."""
     squeezed = "".join("".join(lines).split())
     assert all(cell_len(line) <= width or is_name(line.strip()) for line in lines), lines
     assert all(re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2028\u2029]*", line) for line in lines)

@@ -1,4 +1,4 @@
-"""`ringrift-node fleet` against a server; what it does over SSH is in tests/cluster/test_fleet.py."""
+"""Tests `ringrift-node fleet` against a server. SSH operations are tested in tests/cluster/test_fleet.py."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ hosts:
   gpu-2: {ssh_host: 10.0.0.2, status: retired, vast_instance_id: 17}
 """
 FACTS = PeerFacts(cpu_slots=4, release="0.2.0", feature_level=3)
-#: what autoscaling has seen: a machine that the log never had, and a type whose machines do not join
+#: Autoscaler observations: an untracked machine, and a machine type whose nodes fail to join.
 RENTALS = Rentals({"rented-0badcafe": Rental("", 0, 0)}, {}, {"l4": 2, "cpu": 1})
 
 

@@ -1,4 +1,4 @@
-"""Which cluster commands ask, with whose token, once `fleet create` has made one here."""
+"""Tests which cluster and token commands use after `fleet create` has run on this machine."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def show(call: CliCall) -> None:
         ("", {}, f"{OWN} ca.crt token"),
         ("--api 10.0.0.2:8770", {}, "10.0.0.2:8770 ca.crt token"),
         ("--api 10.0.0.2:8771", {}, "10.0.0.2:8771 None None"),
-        # A token never goes out without TLS.
+        # A token is never sent without TLS.
         ("--api http://10.0.0.2:8770", {}, "http://10.0.0.2:8770 None None"),
         (f"--api {DEFAULT_API}", {}, f"{DEFAULT_API} None None"),
         ("", {"RINGRIFT_API": "a:1", "RINGRIFT_TLS_CA": "x/other"}, "a:1 other None"),

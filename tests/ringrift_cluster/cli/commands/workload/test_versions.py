@@ -1,4 +1,4 @@
-"""A project travels: adopting it, bringing its next version, going back."""
+"""Tests of adopting a project, uploading a new version and rolling back."""
 
 from __future__ import annotations
 
