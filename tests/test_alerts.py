@@ -1,6 +1,7 @@
-"""The alerts of deploy/prometheus: that they fire, and when they must not.
+"""The alerts in deploy/prometheus fire when they should, and only then.
 
-`promtool` (package `prometheus` of Debian) tries them on series; without it only their text is looked at.
+`promtool` (Debian package `prometheus`) evaluates the alerts on sample series. Without it, only the rule text is
+checked.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ TESTS = (PROMETHEUS / "rules_test.yml").read_text()
 PROMTOOL = shutil.which("promtool")
 needs_promtool = pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
 
-#: gauges that were released under a counter's name; monitors read them
+#: Gauges that were released with counter-style names. Existing monitoring depends on these names.
 OLD_NAMES = {"ringrift_cluster_peers_total", "ringrift_cluster_selfplay_jobs_total"}
 
 
@@ -49,7 +50,7 @@ def test_each_alert_is_tried() -> None:
 
 
 def test_no_leader_is_told_when_no_voter_can_be_asked() -> None:
-    """A sum over no series is no series, which is not 0."""
+    """In PromQL, a sum over no series is empty instead of 0."""
     assert "expr: (sum(ringrift_is_leader) or vector(0)) == 0" in RULES
 
 

@@ -1,4 +1,4 @@
-"""The benchmarks still run; what they measure is asserted nowhere."""
+"""Smoke tests of the benchmarks. The measured values are not asserted."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_loads_of_a_cluster_run(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class _Lent:
-    """A running cluster that is not ended here."""
+    """Wraps a running cluster without stopping it."""
 
     def __init__(self, one: cluster.TestCluster) -> None:
         self._one = one

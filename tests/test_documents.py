@@ -1,4 +1,4 @@
-"""What the documents say exists: tests, commands, links, metrics, endpoints."""
+"""The tests, commands, links, metrics and endpoints that the documentation mentions exist."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from tests.support.endpoints import ENDPOINTS
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 GUARANTEES = ROOT / "docs" / "internals" / "guarantees.md"
-#: it names what was before, and what is here
+#: The migration guide mentions both former and current names.
 MIGRATING = ROOT / "docs" / "migrating.md"
 RULES = ROOT / "deploy" / "prometheus" / "rules.yml"
 UNITS = [ROOT / "deploy" / "node.example.toml", ROOT / "deploy" / "ringrift-node.service"]
 PACKAGES = ("ringrift_cluster", "executors")
 
 NODE = "ringrift-node"
-#: a test by its path, and by its name when one is given
+#: Matches a test file path, optionally followed by a test name.
 TEST = re.compile(r"\b(tests/[\w/]+\.py)(?:::(\w+(?:::\w+)*))?")
 LINK = re.compile(r"\]\(([^)\s#]*)(?:#([^)\s]*))?\)")
 ENDPOINT = re.compile(r"\b(GET|HEAD|POST|PUT|DELETE) (/[\w/{}-]+(?:\.json)?)")
@@ -40,11 +40,11 @@ PATH = re.compile(r"`(/[a-z][\w/{}-]*)`")
 METRIC = re.compile(r"\bringrift_[a-z_]+\b")
 INLINE = re.compile(r"`([^`]+)`")
 CODE = re.compile(r"\b([45]\d\d) `(\w+)`")
-#: not the name of a file, such as limits.py
+#: Matches a setting field, but not a file name such as limits.py.
 FIELD = re.compile(r"(?<!/)\b(timing|limits|retention|artifacts)\.([a-z]\w+)")
 VARIABLE = re.compile(r"\bRINGRIFT_[A-Z0-9_]*[A-Z0-9]\b")
 APPLICATION: Any = app
-#: commands that have commands of their own: `voters add` in a sentence is meant as one
+#: Commands with subcommands, so that text such as `voters add` is recognized as a command.
 GROUPS_OF_COMMANDS = frozenset(name for name, command in APPLICATION.commands.items() if hasattr(command, "commands"))
 each_document = pytest.mark.parametrize("document", DOCS, ids=lambda path: str(path.relative_to(ROOT)))
 
@@ -54,7 +54,7 @@ each_document = pytest.mark.parametrize("document", DOCS, ids=lambda path: str(p
 
 @cache
 def names_in(path: Path) -> frozenset[str]:
-    """Test functions and classes of a file as pytest names them: `test_x`, `TestY`, `TestY::test_x`."""
+    """Return the pytest names of a file's tests and classes: `test_x`, `TestY`, `TestY::test_x`."""
     found: set[str] = set()
 
     def gather(nodes: list[ast.stmt], prefix: str) -> None:
@@ -94,7 +94,7 @@ def test_the_guarantees_cite_tests_by_name() -> None:
 
 
 def logical_lines(text: str) -> Iterator[str]:
-    """The command lines of code blocks, with their continuations and quoted line ends."""
+    """Yield the command lines of code blocks, joining continuation lines and quoted newlines."""
     open_line, fenced = "", False
     for line in text.splitlines():
         if line.lstrip().startswith("```"):
@@ -113,9 +113,9 @@ def logical_lines(text: str) -> Iterator[str]:
 
 
 def command_lines(text: str) -> Iterator[list[str]]:
-    """The words after `ringrift-node`, from code blocks and from code within sentences."""
+    """Yield the arguments after `ringrift-node` in code blocks and inline code."""
     prose = re.sub(r"^ {4}.*$", "", text, flags=re.MULTILINE)
-    # A backquote without its pair concerns its paragraph alone.
+    # An unmatched backtick affects only its own paragraph.
     inline = [" ".join(found.split()) for part in prose.split("\n\n") for found in INLINE.findall(part)]
     short = [f"{NODE} {code}" for code in inline if code.partition(" ")[0] in GROUPS_OF_COMMANDS and " " in code]
     for line in (*logical_lines(text), *(code for code in inline if code.startswith(f"{NODE} ")), *short):
@@ -127,7 +127,7 @@ def command_lines(text: str) -> Iterator[list[str]]:
 
 
 def wrong_in(words: list[str]) -> str:
-    """What of a command line the application does not have, else an empty text."""
+    """Describe the invalid part of a command line, or return an empty string."""
     command = APPLICATION
     rest = [word.strip("[]") for word in words]
     while hasattr(command, "commands") and rest:
@@ -159,7 +159,7 @@ def wrong_in(words: list[str]) -> str:
         needed -= set(options[name].opts) if name in options else set()
     if positional > len(arguments) and all(p.nargs != -1 for p in arguments):
         return f"{positional} arguments"
-    # A command that is merely mentioned is followed by nothing.
+    # A command that is only mentioned has no arguments.
     return f"{', '.join(sorted(needed))} is left out" if needed and not helped else ""
 
 
@@ -170,12 +170,12 @@ def test_every_command_line_is_one_that_the_application_takes(document: Path) ->
 
 
 def options_of(command: Any) -> set[str]:
-    """Every spelling of every option of a command and of those below it."""
+    """Return all option spellings of a command and its subcommands."""
     below = (options_of(one) for one in getattr(command, "commands", {}).values())
     return {name for p in command.params for name in (*p.opts, *p.secondary_opts)}.union(*below)
 
 
-#: of other programs: curl, a built-in workload, a script that a template starts, the simulation and a benchmark
+#: Options of other programs: curl, a built-in workload, a template's script, the simulation and a benchmark.
 FOREIGN_OPTIONS = {
     "--db={each:games}",
     "--opening-plies",
@@ -198,7 +198,7 @@ def test_every_option_that_a_sentence_names_is_one_of_some_command(document: Pat
 
 
 def anchors(text: str) -> set[str]:
-    """Where a link into a document may lead: its headings, as the usual viewers name them."""
+    """Return a document's heading anchors, as common Markdown viewers generate them."""
     prose = re.sub(r"^ {4}.*$", "", text, flags=re.MULTILINE)
     headings = re.findall(r"^#+ (.+)$", prose, flags=re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
@@ -220,7 +220,7 @@ def test_every_link_leads_to_a_file_and_a_heading_there(document: Path) -> None:
 
 
 def served(method: str, path: str) -> bool:
-    """Whether a path, or its template, is in the route table; any method does for an empty one."""
+    """Return whether a path or its template is in the route table. An empty method matches any method."""
     if path == "/openapi.json":
         return method in ("", "GET")
     for endpoint in ENDPOINTS:
@@ -285,7 +285,7 @@ def test_every_key_of_a_settings_file_that_a_document_shows_is_one(document: Pat
 
 @cache
 def known_variables() -> set[str]:
-    """Names of settings of a node, and those that the code names in full."""
+    """Return the environment variables of node settings and those that appear literally in the code."""
     code = "".join(path.read_text() for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
     return {*variables()} | set(re.findall(r"\"(RINGRIFT_[A-Z0-9_]+)\"", code))
 
@@ -306,7 +306,7 @@ def test_every_target_of_make_that_a_document_names_exists(document: Path) -> No
 
 @cache
 def project_files() -> frozenset[str]:
-    """The paths of all files in folders, each from the root on after a slash."""
+    """Return the paths of all files in subdirectories, relative to the root and with a leading slash."""
     folders = [folder for folder in ROOT.iterdir() if folder.is_dir() and not folder.name.startswith(".")]
     return frozenset(f"/{path.relative_to(ROOT)}" for folder in folders for path in folder.rglob("*"))
 

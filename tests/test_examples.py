@@ -1,4 +1,4 @@
-"""The engine of the README, the first job and the programs on the page of the Python client run as they are shown."""
+"""The README's engine, the first job and the Python client examples run as documented."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_the_rest_submission_of_the_readme_completes(tmp_path: Path) -> None:
         cluster.stop()
 
 
-#: the engine of a game in which the model is a number, and the larger one wins more often
+#: An engine for a toy game in which a model is a number and the larger number wins more often.
 ENGINE = {
     "init.py": """open(options["--out"], "w").write("0")""",
     "play.py": """

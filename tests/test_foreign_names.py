@@ -1,6 +1,6 @@
-"""Names of libraries that these do not promise, and that this project uses. Their versions are bound in pyproject.toml.
+"""Private library APIs that this project uses. pyproject.toml bounds the versions of these libraries.
 
-Those of pysyncobj are in tests/ringrift_cluster/raft/test_pysyncobj_adapter.py.
+The private APIs of pysyncobj are checked in tests/ringrift_cluster/raft/test_pysyncobj_adapter.py.
 """
 
 from __future__ import annotations

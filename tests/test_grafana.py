@@ -1,4 +1,4 @@
-"""The boards of deploy/grafana ask for metrics that nodes have, in expressions that Prometheus takes."""
+"""The dashboards in deploy/grafana query metrics that nodes export, using valid PromQL."""
 
 from __future__ import annotations
 

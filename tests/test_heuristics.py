@@ -1,4 +1,4 @@
-"""The heuristic of a built-in game is tuned on a cluster of real processes, and selfplay plays with what was found."""
+"""A real multi-process cluster tunes the heuristic of a built-in game, and selfplay uses the tuned weights."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KEY = "square8_2p"
 
 
 def with_heuristic_selfplay() -> list[Any]:
-    """The settings of the demo, with one config whose selfplay is played by the heuristic."""
+    """Return the demo settings with one config whose selfplay uses the heuristic."""
     found = settings_profiles.demo()
     config = found[f"config/{KEY}"]
     stage = replace(config.selfplay.stage, params={"engine": "heuristic"})
@@ -36,7 +36,7 @@ def test_better_weights_are_found_on_all_nodes_win_their_test_and_play(tmp_path:
         cluster.start()
         node = cluster.leader()
         node.propose(*with_heuristic_selfplay())
-        # Its games follow from the names of its items, so it finds the same weights each time.
+        # The games are seeded from the item names, so the search finds the same weights in every run.
         game = {"board_type": "square8", "num_players": 2, "search_id": "tune"}
         started = node.post("/cmaes/start", {**game, "generations": 1, "population_size": 4, "games_per_eval": 4})
         assert started.status_code == 200, started.text
@@ -61,7 +61,7 @@ def over(node: NodeProcess, name: str) -> Any:
 
 
 def played_with(node: NodeProcess) -> str:
-    """The weights of a selfplay that has ended well."""
+    """Return the weights that a successful selfplay job used."""
     for row in node.get("/work?status=completed&work_type=selfplay")["items"]:
         for one in row["spec"]["inputs"]:
             if one["name"] == "weights":

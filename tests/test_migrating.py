@@ -1,4 +1,4 @@
-"""What docs/migrating.md names exists: log events, fields, loops, events, calls of the client."""
+"""The log events, fields, loops, events and client calls that docs/migrating.md mentions exist."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ from ringrift_cluster.projects import manifest
 from statemachine.errors import UNDECODABLE
 from statemachine.settings.templates import Template
 
-#: one that decoders accept but recursive Python code does not, and one that nothing accepts
+#: One depth that decoders accept but recursive Python code does not, and one that no parser accepts.
 DEPTHS = (700, 100_000)
 TOO_DEEP = '{"a":' * DEPTHS[1] + "1" + "}" * DEPTHS[1]
 

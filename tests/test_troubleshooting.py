@@ -1,4 +1,4 @@
-"""docs/troubleshooting.md says what to do about every sign of trouble that the code can give."""
+"""docs/troubleshooting.md covers every alert and error that the code can report."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGE = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
 RULES = (ROOT / "deploy" / "prometheus" / "rules.yml").read_text(encoding="utf-8")
 SOURCES = [path for room in ("ringrift_cluster", "executors", "statemachine") for path in (ROOT / room).rglob("*.py")]
-#: an event at these levels waits for a person; one that ends a node is written by `fail`
+#: Log levels of events that need operator attention. Events that stop a node are logged by `fail`.
 TROUBLE = {"error", "exception", "critical"}
-#: alarms that one loop makes of two series
+#: Alerts that a single loop generates from two series.
 FILLING = {"disk_filling", "memory_filling"}
 
 
@@ -25,7 +25,7 @@ def documented() -> set[str]:
 
 
 def given(source: str) -> Iterator[str]:
-    """The alarms of a module, and its log events that wait for a person."""
+    """Yield a module's alerts and its log events that need operator attention."""
     if "event=" not in source and "Alarm.of(" not in source and ".fail(" not in source:
         return
     for call in ast.walk(ast.parse(source)):

@@ -1,4 +1,4 @@
-"""The unit file for systemd: when it starts a node again, and that systemd reads it."""
+"""The systemd unit file is valid and has the intended restart policy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ UNIT = Path(__file__).parents[1] / "deploy" / "ringrift-node.service"
 
 
 def settings() -> dict[str, list[str]]:
-    """Every setting with its words, of all lines that name it."""
+    """Return the values of each setting, combined from all lines that set it."""
     found: dict[str, list[str]] = defaultdict(list)
     for line in UNIT.read_text().splitlines():
         name, given, value = line.partition("=")

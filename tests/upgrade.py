@@ -1,9 +1,9 @@
-"""A cluster of an earlier release is upgraded while it works: node after node, back again, up again, then the level.
+"""Test a rolling upgrade under load: upgrade each node, roll back, upgrade again, then raise the feature level.
 
     python -m tests.upgrade COMMIT
 
-On the way back and up again a leader is killed. Each item must have run once and count once, and all nodes must agree
-after each step, whichever release they run.
+A leader is killed during the rollback and during the second upgrade. Each item must run once and be counted once, and
+all nodes must agree after each step, regardless of their release.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ from tests.chaos.run import PROGRAM
 from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 ROOT = Path(__file__).parents[1]
-#: items that wait or run at any time
+#: The number of items that are queued or running at any time.
 IN_FLIGHT = 12
-#: a lease outlives the start of a node on a busy machine
+#: Leases are long enough to survive a node restart on a busy machine.
 TIMING = st.Timing(
     heartbeat_ms=1_000, suspect_after_ms=5_000, dead_after_ms=60_000, lease_ms={"default": 60_000}, grace_ms=5_000
 )
@@ -42,7 +42,7 @@ SECONDS = ("0.3", "1", "2.5", "6")
 
 
 def unpack(commit: str, into: Path) -> Path:
-    """The tree of a commit. Raises SystemExit when the installed packages do not suit it."""
+    """Extract the source tree of a commit. Raise SystemExit if the installed packages are incompatible with it."""
     into.mkdir()
     archive = subprocess.run(["git", "archive", commit], cwd=ROOT, check=True, capture_output=True).stdout
     subprocess.run(["tar", "x", "-C", into], input=archive, check=True)
@@ -66,12 +66,12 @@ class Upgrade:
         print(f"{time.monotonic() - self._began_s:6.1f} s  {text}", flush=True)
 
     def install(self, node: NodeProcess, *, old: bool) -> None:
-        """Python prefers the modules in its working directory."""
+        """Select a node's release through its working directory, where Python looks for modules first."""
         node.launcher = ("env", f"--chdir={self.tree}") if old else ()
         node.environment = {"PYTHONPATH": str(self.tree)} if old else {}
 
     def change(self, node: NodeProcess, *, old: bool, kill: bool = False) -> None:
-        """Stop a node, start the other release, and see that all agree and the work goes on."""
+        """Restart a node with the other release, and check that all nodes agree and work continues."""
         leads = node.name == self.cluster.leader().name
         if kill:
             node.kill()
@@ -92,7 +92,7 @@ class Upgrade:
 
     @contextmanager
     def load(self) -> Iterator[None]:
-        """Items are added whenever few are left."""
+        """Add items in the background whenever few remain."""
         enough = threading.Event()
         failures: list[BaseException] = []
 
@@ -145,7 +145,7 @@ class Upgrade:
             self.everywhere(old=False)
             while self.level() < SUPPORTED_FEATURE_LEVEL:
                 body = {"level": self.level() + 1}
-                # A node says what it supports with its next heartbeat.
+                # A node reports its supported feature level in its next heartbeat.
                 eventually(lambda body=body: cluster.leader().post("/admin/feature-level", body).is_success, str(body))
                 cluster.same_digest()
                 self.tell(f"feature level {self.level()}")
@@ -154,7 +154,9 @@ class Upgrade:
         return self.verdict()
 
     def everywhere(self, *, old: bool) -> None:
-        """Followers first. The second voter is the leader of the moment, and is killed."""
+        """Switch all nodes to a release, followers first. The second voter to switch is the current leader and is
+        killed.
+        """
         voters = [node for node in self.cluster.nodes.values() if node.role == "voter"]
         for node in self.cluster.nodes.values():
             if node.role == "follower":
@@ -188,7 +190,7 @@ def unfinished(by_status: Mapping[str, int]) -> int:
 
 
 def reasons(jobs: Mapping[str, Any], work: str) -> str:
-    """How each attempt of an item ended."""
+    """Describe how each attempt of an item ended."""
     attempts = [job for job in jobs.values() if job["work"] == work]
     return "; ".join(f"{job['job']} on {job['peer']}: {job['error'] or job['actual']}" for job in attempts)
 

@@ -1,4 +1,4 @@
-"""kill -9 in the middle of every step of a file's life: nothing half-written is ever served or registered."""
+"""SIGKILL during any storage operation never causes a partial file to be served or registered."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from statemachine.state import State
 from tests.support.killed import DATA, DIGEST, STEPS, KeptMachine, perform, whole
 
 ROOT = Path(__file__).resolve().parents[2]
-#: points at which every step has something at stake
+#: The minimum number of kill points in a step.
 FEWEST = 2
 #: `make test` kills a step at every Nth point, by default every second; `make chaos` kills it at every point
 STRIDES = {"fetch": 4, "copy": 5, "send": 5, "scrub": 5}
@@ -25,10 +25,10 @@ def state_of(root: Path) -> State:
 
 
 def check(step: str, root: Path, *, ended: bool) -> None:
-    """What must hold after a kill, and after a later process has come to the end of the step."""
+    """Check the invariants that hold after a kill, and after a later process has completed the step."""
     stores = {name: whole(BlobStore(root / name)) for name in "abs"}
     bad = {name for name, files in stores.items() if any(actual != digest for digest, actual in files.items())}
-    # The copy that went bad before the step is there until the step has found it, and is nobody's fault.
+    # The copy that was corrupted before the step is expected to remain until the step detects it.
     assert bad <= ({"b"} if step == "scrub" and not ended else set()), "a file has its name and other bytes"
     row = state_of(root).artifacts.get(DIGEST)
     if row is None:
@@ -36,7 +36,7 @@ def check(step: str, root: Path, *, ended: bool) -> None:
         return
     assert row.size_bytes == len(DATA)
     missing = {holder for holder in row.holders if DIGEST not in stores[holder]}
-    # A holding that was wrong before the step, or whose bad copy was just taken out, is withdrawn by the next look.
+    # A holder record that was already wrong, or whose corrupt copy was just removed, is withdrawn by the next scan.
     assert missing <= ({"b"} if step in ("compare", "scrub") and not ended else set()), "a row says what is not so"
     assert {holder for holder in row.holders if holder not in missing | bad}, "the last good copy is gone"
 

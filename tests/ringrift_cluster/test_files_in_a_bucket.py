@@ -1,4 +1,4 @@
-"""A bucket as one more holder: nodes with access put files there and get them from there for all."""
+"""A bucket as an additional file holder: nodes with access upload and download files on behalf of all nodes."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def run(url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Callable[..
 
 
 def gone(node: Node) -> None:
-    """The node's files are lost, and the rows know."""
+    """Remove the node's files and record the loss in the cluster state."""
     for digest in node.blobs.digests():
         node.blobs.location(digest).unlink()
         node.site.cluster.must(ReleaseHolder(digest, node.name))
@@ -62,7 +62,7 @@ def test_a_file_is_put_into_the_bucket_and_comes_back_from_there_when_no_node_ha
         for node in (gate, worker):
             gone(node)
         assert made.row(digest).holders == (gate.transfers.object_store.name,)
-        # A node with access gets it itself; one without asks the one that has, which is a holder then.
+        # A node with bucket access downloads directly. A node without access asks such a node, which becomes a holder.
         near = made.node("near", object_store=bucket())
         assert (await near.fetch(digest)).read_bytes() == data
         assert near.services.files.gate.sent_bytes == gate.services.files.gate.sent_bytes == 0
@@ -75,7 +75,7 @@ def test_a_file_is_put_into_the_bucket_and_comes_back_from_there_when_no_node_ha
 
 
 def test_a_file_that_somebody_asks_for_is_fetched_in_the_nodes_own_name(run: Callable[..., None]) -> None:
-    """What it takes to make room is the node's to say; the caller's token may be good for reading alone."""
+    """The node frees space with its own credentials, because the caller's token may be read-only."""
 
     async def go(made: Site, bucket: Callable[[], S3ObjectStore]) -> None:
         gate = made.node("gate", object_store=bucket())
@@ -124,7 +124,7 @@ def test_the_bucket_is_compared_with_the_rows(run: Callable[..., None], monkeypa
             await eventually(lambda: gate.storage.status().stored == 3)
         made.cluster.must(ForgetArtifact(forgotten))
         await store.delete(missing)
-        # Only the audit looks now: the copy that is missing is not put there again.
+        # Leave only the audit active, so that the missing copy is not uploaded again.
         made.rules('{"copies": {"default": 0}, "collect_ms": 50, "store_audit_ms": 50}')
         async with looked_after(gate):
             await eventually(lambda: made.row(missing).holders == ("gate",))

@@ -1,4 +1,4 @@
-"""Files between nodes: spreading, sending, evicting and reading again, with real bytes over loopback."""
+"""File distribution, upload, eviction and verification between nodes, with real transfers over loopback."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ def test_a_machine_whose_end_is_near_sends_its_newest_files_in_the_same_look(
         digests = [hidden.make(bytes([n])) for n in range(7)]
         hidden.storage.replicate_now()
         async with looked_after(hidden):
-            # A machine that is told of its end again and again never gets to its next look.
+            # A machine that receives repeated termination notices never reaches its next scan.
             while not all("s" in made.row(digest).holders for digest in digests):
                 hidden.storage.replicate_now()
                 await asyncio.sleep(0.01)
@@ -262,7 +262,7 @@ def test_what_was_used_longest_ago_is_evicted_first_and_never_the_last_copy(tmp_
             path = small.blobs.location(digests[data[:1]])
             os.utime(path, (path.stat().st_atime, path.stat().st_mtime - age))
         await asyncio.to_thread(small.blobs.used_bytes)
-        # The plan must not copy the only one elsewhere first.
+        # Disable replication so that the only copy is not duplicated before the eviction.
         made.rules('{"copies": {"default": 0}, "collect_ms": 3600000}')
         with small.blobs.pinned([digests[pinned[:1]]]):
             async with looked_after(small):

@@ -1,4 +1,4 @@
-"""Each kind of file that people write for a node or a command, in each form in which editors save it."""
+"""Every kind of user-written input file, in every format in which editors save text."""
 
 from __future__ import annotations
 

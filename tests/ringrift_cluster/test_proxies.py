@@ -1,4 +1,4 @@
-"""Proxies of the environment are for the web: nobody asks a node through one."""
+"""Requests to nodes ignore the proxy environment variables."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.feeding import Voter, services_of
 from tests.support.served import served
 
 ROOT = Path(__file__).parents[2]
-#: a port that nobody listens on, a protocol that is not installed, and what no program can read
+#: Unusable proxies: a closed port, a protocol that is not installed, and malformed values.
 PROXIES = ("http://127.0.0.1:9", "socks5://127.0.0.1:9", "not a proxy", "ftp://[")
 NAMES = ("HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "ALL_PROXY", "all_proxy")
 

@@ -1,4 +1,4 @@
-"""A background task fails alone, is counted and is started again."""
+"""A failing background task is counted and restarted without affecting other tasks."""
 
 from __future__ import annotations
 

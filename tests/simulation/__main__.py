@@ -1,4 +1,4 @@
-"""Run seeds and say which broke."""
+"""Run simulation seeds and report which ones fail."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.simulation.shrink import shrink
 from tests.simulation.switches import BY_MESSAGES, SWITCHES
 
 TRACE_LINES = 60
-#: seeds after which a long run says how far it is
+#: The number of seeds between progress reports.
 REPORT_EVERY = 100
 
 
@@ -79,7 +79,7 @@ def numbers(text: str) -> tuple[int, ...]:
 
 
 def tell(outcome: Outcome, options: Options, whole: bool) -> Outcome:
-    """Print the shortest run that still fails, and how to see it again."""
+    """Print the shortest run that still fails, and the command that reproduces it."""
     if outcome.broken:
         print(f"seed {outcome.seed} broke: {outcome.broken}", flush=True)
         shown = options
@@ -94,7 +94,7 @@ def tell(outcome: Outcome, options: Options, whole: bool) -> Outcome:
 
 
 def again(what: str) -> Outcome:
-    """Run a seed that once broke."""
+    """Rerun a seed that failed in the past."""
     seed, options = FAILED_SEEDS[what]
     outcome = simulate(seed, options)
     if outcome.broken:
@@ -103,10 +103,10 @@ def again(what: str) -> Outcome:
 
 
 def prove(seeds: int, first_seed: int, only: Sequence[str]) -> int:
-    """For each correction the first seed that breaks without it; 1 when one was never missed.
+    """Find, for each correction, the first seed that fails without it. Return 1 if a correction has no such seed.
 
-    The same seed with the correction has to end well, or it would show nothing. What no run can show is shown by
-    tests with the messages that break the library.
+    The same seed must pass with the correction enabled. Corrections that no run can exercise are covered by tests that
+    send the messages that break pysyncobj.
     """
     missed = 0
     print(f"{'off':11} {'seed':>4} {'found at':>10}  {'without it':<46} what noticed", flush=True)
@@ -136,7 +136,7 @@ def prove(seeds: int, first_seed: int, only: Sequence[str]) -> int:
 
 
 def summary(outcomes: list[Outcome], wall_s: float) -> int:
-    """One line for all runs; the exit code."""
+    """Print a one-line summary of all runs and return the exit code."""
     broken = [o for o in outcomes if o.broken]
     virtual = sum(o.virtual_s for o in outcomes)
     cpu = sum(o.cpu_s for o in outcomes)

@@ -1,4 +1,4 @@
-"""What must hold in every run, whatever the faults."""
+"""Invariants that must hold in every run, regardless of faults."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from tests.simulation.operator import SETTINGS
 from tests.simulation.voter import VoterMachine
 from tests.simulation.world import Broken, World
 
-#: a leader that a quorum always answered so lately is not deposed
+#: A leader whose last quorum contact was always this recent must not be deposed.
 HEALTHY_S = 0.3
-#: for so long, while nothing befell the cluster but silent voters
+#: How long the leader must have been healthy, with no faults other than unreachable voters.
 QUIET_S = 1.5
 
 
 @dataclass(slots=True)
 class Checks:
-    """The one log that all replicas must agree on, and what clients were told."""
+    """The log that all replicas must agree on, and the responses that clients received."""
 
     world: World
     job_checks: JobChecks
@@ -32,11 +32,11 @@ class Checks:
     leaders: dict[int, str] = field(default_factory=dict)
     #: request id -> index it was acknowledged at
     acknowledged: dict[str, int] = field(default_factory=dict)
-    #: items of attempts that were told that they certainly do not take effect
+    #: Work items of attempts that were reported as definitely not applied.
     refused: list[str] = field(default_factory=list)
-    #: when something last happened that may cost a leader its place
+    #: The time of the last fault that could justify a leader change.
     disturbed_at: float = 0.0
-    #: by term, whether its first candidate had such a reason. Its call for votes may arrive long after that.
+    #: By term, whether such a fault preceded its first candidacy. The vote request may arrive much later.
     disturbed_terms: dict[int, bool] = field(default_factory=dict)
     unknown: int = 0
     reads: int = 0
@@ -55,7 +55,7 @@ class Checks:
     # Voters
 
     def watch(self, voter: VoterMachine) -> None:
-        """Compare what a voter applied in its last turn with what the others applied."""
+        """Compare the entries that a voter applied in its last turn with those that other replicas applied."""
         node = voter.node
         assert node is not None
         machine, inside = node.machine, node.raft
@@ -98,7 +98,7 @@ class Checks:
         self.disturbed_terms.setdefault(node.raft.term, self.world.now - self.disturbed_at <= QUIET_S)
         if status.role == "leader":
             if voter.role != "leader":
-                # Another candidate of its term may still be under way.
+                # Another candidate may still be campaigning in this term.
                 voter.unhealthy_at = self.world.now
                 self.world.log(f"{voter.name} leads term {status.term} at {status.applied}, commit {status.commit}")
             leader = self.leaders.setdefault(status.term, voter.name)
@@ -107,7 +107,7 @@ class Checks:
             voter.led_at = self.world.now
             if node.raft.commit > voter.commit_seen:
                 self._on_majority(voter, node.raft.commit)
-            # The status is that of the last turn: by now it may have stepped down.
+            # The status dates from the last turn, and the leader may have stepped down since.
             if node.raft.role == LEADER and contact_age_s(node, voter.clock()) >= HEALTHY_S:
                 voter.unhealthy_at = self.world.now
         elif voter.role == "leader":
@@ -121,13 +121,13 @@ class Checks:
         voter.list_seen = node.membership.configuration
 
     def _on_majority(self, leader: VoterMachine, index: int) -> None:
-        """What a leader counts as committed is on the disks of a majority at that moment, and stays there."""
+        """Check that an entry that the leader considers committed is durable on a majority of voters."""
         node = leader.node
         assert node is not None
         term = node.journal.term_at(index)
         if term is None:
             return
-        # It may have appended another list right after it counted: the one that it counted by is the last but one then.
+        # The leader may have appended a new voter list just after committing, so also accept the previous list.
         lists = [node.membership.configuration, leader.list_seen or node.membership.configuration]
         holding = [v.name for v in self.voters if v.holds(index, term)]
         if all(len(set(holding).intersection(known.names)) < known.quorum for known in lists):
@@ -143,7 +143,7 @@ class Checks:
     # Followers
 
     def watch_follower(self, follower: Follower) -> None:
-        """A follower's digest is the voters' at the same index, and it goes back only with another snapshot."""
+        """Check that a follower's digest matches the voters', and that its index decreases only with a new snapshot."""
         replica = follower.replica
         if replica is None:
             return
@@ -160,10 +160,10 @@ class Checks:
         self.followed += 1
         follower.seen, follower.snapshots = machine.index, replica.snapshots_taken
 
-    # The end
+    # Final checks
 
     def finish(self, voters: Iterable[VoterMachine]) -> None:
-        """After the faults: everyone has everything that was acknowledged, and nothing happened twice."""
+        """Check that all voters have every acknowledged request and that no request took effect twice."""
         for voter in voters:
             node = voter.node
             assert node is not None

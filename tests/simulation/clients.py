@@ -1,4 +1,4 @@
-"""Clients that add work and repeat what they could not learn the outcome of, under the same request id."""
+"""Clients that add work and retry requests with an unknown outcome under the same request ID."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ PATIENCE_S = 2.0
 
 
 class Client:
-    """One request at a time, at a voter chosen anew for each attempt.
+    """A client that sends one request at a time and picks a voter for each attempt.
 
-    Every attempt names another work item, so a request that took effect twice leaves two rows. Now and then the
-    network doubles a request: the same id goes to another voter as well, or once more seconds later.
+    Every attempt names a different work item, so a request that took effect twice leaves two rows. Occasionally the
+    network duplicates a request: the same ID also goes to another voter, or is sent again seconds later.
     """
 
     def __init__(self, number: int, world: World, voters: list[VoterMachine], checks: Checks) -> None:
@@ -57,7 +57,7 @@ class Client:
         return self._world.rng.choice(alive) if alive else None
 
     def _command(self, request: str, attempt: str) -> bytes:
-        # No executor can run it, so its row stays; every tenth expires at once.
+        # No executor can run this item, so its row remains. Every tenth item expires immediately.
         item = AddWork(
             work=f"{request}:{attempt}",
             work_type=f"kind{self._requests % 40}",
@@ -69,7 +69,7 @@ class Client:
     def _attempt(self, request: str, attempt: int) -> None:
         command = self._command(request, str(attempt))
         if self._world.chance(0.1):
-            # Both copies are under way at once.
+            # Both copies of the request are in flight at the same time.
             self._double(request, f"{attempt}-double")
 
         def done(outcome: Outcome | None) -> None:
@@ -103,7 +103,7 @@ class Client:
         ask: Callable[[Voter, Callable[[Outcome], None]], None],
         done: Callable[[Outcome | None], None],
     ) -> None:
-        """Ask some voter; `done` gets its answer, or None when it died with it."""
+        """Send a request to a voter. `done` receives the response, or None if the voter crashed first."""
         voter = self._voter()
         if voter is None:
             self._world.after(0.1, lambda: self._ask(ask, done))

@@ -1,4 +1,4 @@
-"""A cluster of simulated machines: what connects them, and how it is brought to rest."""
+"""A cluster of simulated machines, their connections, and the recovery phase at the end of a run."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.simulation.voter import VoterMachine, handshake
 from tests.simulation.world import Broken, World
 
 Machine = VoterMachine | Follower
-#: entries sent against entries that had to be sent
+#: The maximum ratio of entries sent to entries that had to be sent.
 MOST_REPEATS = 1.2
 
 
 class Cluster:
-    """The voters, the followers, their clients and what connects them."""
+    """The voters, followers, clients and network of one run."""
 
     def __init__(self, world: World, size: int, directory: Path, followers: int = 2) -> None:
         self.world = world
@@ -83,12 +83,12 @@ class Cluster:
             client.start()
 
     def end(self) -> None:
-        """The run is over, well or not: what its machines were about to do is forgotten."""
+        """Discard the machines' pending work at the end of a run."""
         for machine in (*self.voters, *self.followers):
             machine.end()
 
     def _reconnect(self) -> None:
-        """Each pair tries again, as the transports do."""
+        """Retry the connection between each pair of voters, as the real transport does."""
         for i, a in enumerate(self.voters):
             for b in self.voters[i + 1 :]:
                 awake = a.alive and b.alive and not (a.paused or b.paused)
@@ -98,7 +98,7 @@ class Cluster:
         self.world.after(self.world.between(0.1, 0.3), self._reconnect)
 
     def leader(self) -> VoterMachine | None:
-        """Who leads the newest term that somebody leads."""
+        """Return the leader with the highest term."""
         leaders = [v for v in self.voters if v.node is not None and v.node.status.role == "leader"]
         return max(leaders, key=lambda v: v.node.status.term if v.node else 0) if leaders else None
 
@@ -131,7 +131,7 @@ class Cluster:
                 self.break_connection(voter, other)
 
     def _ended(self, voter: VoterMachine, sentence: str) -> None:
-        """The process of a voter ended by itself; the machine goes on and starts it again when it can."""
+        """Handle a voter process that exited by itself: its machine restarts it when possible."""
         self.world.log(f"{voter.name} ended: {sentence}")
         self._gone(voter)
 
@@ -149,7 +149,7 @@ class Cluster:
             machine.start()
 
     def wipe(self, voter: VoterMachine, back_s: float, noticed_s: float) -> None:
-        """A voter loses its disk and comes back as it was started first, under its old name."""
+        """Erase a voter's disk and restart the voter with its original name and settings."""
         if voter.alive:
             self.crash(voter)
         self.world.log(f"{voter.name} lost its disk")
@@ -177,15 +177,15 @@ class Cluster:
         if self.network.slowness > 1.0:
             self.disturb()
         for a, b in sorted(self.network.cuts):
-            # A long cut breaks the connection with all it held back; a short one only delays.
+            # A long partition breaks the connection and drops the queued messages. A short partition only delays them.
             if not keep_connections and self.world.chance(0.5) and a in self._machines and b in self._machines:
                 self.break_connection(self._machines[a], self._machines[b])
         self.network.heal()
 
-    # The end
+    # End of the run
 
     def calm(self) -> None:
-        """Stop the faults and let everyone in again."""
+        """Stop injecting faults and reconnect all machines."""
         self.world.log("calm")
         self.heal()
         self.disturb()
@@ -200,9 +200,9 @@ class Cluster:
             self.restart(follower)
 
     def hand_over_busy(self) -> None:
-        """With everybody up and clients at work, leadership moves when it is asked to.
+        """Check that a leadership transfer succeeds under client load while all voters are up.
 
-        One that was made a voter this moment lets the order pass until it is connected to the others.
+        A newly added voter ignores the transfer request until it is connected to the other voters.
         """
         leader = self.leader()
         if leader is None or not self.membership.at_rest:
@@ -218,9 +218,9 @@ class Cluster:
         self.world.after(0.1, lambda: leader.call(lambda node: leadership_transfer.start(node, None, 1.5, done)))
 
     def send_much(self) -> None:
-        """With everybody up and nothing lost, entries are sent to each voter once.
+        """Check that each entry is sent to each voter once when all voters are up and no messages are lost.
 
-        To one that joins meanwhile, or still fetches a snapshot, more than the new ones are sent.
+        A voter that is joining or still fetching a snapshot also receives older entries.
         """
         leader = self.leader()
         if leader is None or leader.node is None or not self.membership.at_rest:
@@ -252,7 +252,7 @@ class Cluster:
         return voters and all(f.replica is not None and f.replica.status().applied >= goal for f in self.followers)
 
     def unfinished(self) -> str | None:
-        """Who is not where everybody should be, or None."""
+        """Describe a node that has not converged, or return None."""
         if self.converged():
             return None
         states = [v.node.status if v.node else v.name for v in self.voters]
@@ -260,7 +260,7 @@ class Cluster:
 
 
 def _dials(a: VoterMachine, b: VoterMachine) -> bool:
-    """Whether one of them was told the other's address."""
+    """Return whether either voter knows the other's address."""
     assert a.node is not None
     assert b.node is not None
     return b.name in a.node.addresses or a.name in b.node.addresses

@@ -1,7 +1,7 @@
-"""Faults that are aimed: each builds the one situation in which a correction of the guard matters, step by step.
+"""Scripted faults. Each script builds a situation in which one correction of pysyncobj is needed.
 
-A script yields what it waits for: seconds, or a predicate (which is given some seconds; the script gets its value).
-When it ends, or is ended because the faults are over, everything it cut is healed.
+A script yields a wait condition: a number of seconds, or a predicate. A predicate is polled for a few seconds, and the
+script receives its value. When a script finishes or is stopped, all of its partitions are healed.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from tests.simulation.world import World
 Step = float | Callable[[], bool]
 Script = Generator[Step, bool, None]
 
-#: the longest wait for a predicate, and how often it is looked at
+#: The timeout and the polling interval for a predicate.
 PATIENCE_S = 4.0
 LOOK_S = 0.004
 
 
 class Stage:
-    """Plays one script at a time."""
+    """Runs one fault script at a time."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._script: Script | None = None
-        #: scripts that reached their end
+        #: The number of scripts that ran to completion.
         self.played = 0
 
     @property
@@ -41,7 +41,7 @@ class Stage:
         self._resume(script, None)
 
     def stop(self) -> None:
-        """End what is under way."""
+        """Stop the running script."""
         script, self._script = self._script, None
         if script is not None:
             script.close()
@@ -77,7 +77,7 @@ def _cut(cluster: Cluster, left: list[VoterMachine], right: list[VoterMachine]) 
 
 
 def _last(voter: VoterMachine) -> int:
-    """The end of its log; 0 when it is down."""
+    """Return the voter's last log index, or 0 if the voter is down."""
     return voter.node.journal.last_index if voter.node is not None else 0
 
 
@@ -91,7 +91,7 @@ def _burst(cluster: Cluster, voter: VoterMachine, count: int, every_s: float) ->
 
 
 def _cast(cluster: Cluster, rng: Random, others: int) -> list[VoterMachine]:
-    """The leader and the other voters that are up, in any order; empty when there are too few of them."""
+    """Return the leader and the other running voters in random order, or an empty list if there are too few."""
     leader = cluster.leader()
     if leader is None or cluster.network.cuts:
         return []
@@ -101,9 +101,10 @@ def _cast(cluster: Cluster, rng: Random, others: int) -> list[VoterMachine]:
 
 
 def succession(cluster: Cluster, rng: Random) -> Script:
-    """A busy leader on a slow network dies; its heir has more than another voter, which has more than it knows.
+    """Crash a busy leader on a slow network so that its successor underestimates another voter's shorter log.
 
-    The heir sends that one what it may hold already, in several messages, each with the time for a sync between.
+    The successor sends that voter entries that it may already have, in several messages with time for an fsync between
+    them.
     """
     cast = _cast(cluster, rng, 2)
     if not cast:
@@ -127,11 +128,11 @@ def succession(cluster: Cluster, rng: Random) -> Script:
 
 
 def stale_reply(cluster: Cluster, rng: Random) -> Script:
-    """Acknowledgements of one term reach their leader when it leads again, two terms later.
+    """Deliver acknowledgements from an old term to a leader that was reelected two terms later.
 
-    The leader writes to one voter alone, whose answers are held back. The others choose another leader, whose log
-    takes the place of what those answers are about. Then the first one leads again, reaches one other voter, and
-    hears the old answers. Needs five voters: with three nobody else could be chosen.
+    The leader replicates to only one voter, whose replies are delayed. The other voters elect a new leader, which
+    overwrites the acknowledged entries. The first leader is then reelected, reaches one other voter, and receives the
+    old replies. This needs five voters, because with three no other leader could be elected.
     """
     cast = _cast(cluster, rng, 4)
     if not cast:
@@ -143,7 +144,7 @@ def stale_reply(cluster: Cluster, rng: Random) -> Script:
     try:
         _cut(cluster, [first, reached], rest)
         network.cut(reached.name, first.name)
-        # As many as the window of unacknowledged entries takes: the old answers must reach beyond the next terms.
+        # Fill the window of unacknowledged entries: the old replies must cover indexes beyond those of the next terms.
         _burst(cluster, first, 80, 0.004)
         if not (yield lambda: any(map(_leads, rest))) or _last(reached) < begun + 40:
             return
@@ -166,9 +167,9 @@ def stale_reply(cluster: Cluster, rng: Random) -> Script:
 
 
 def diverge(cluster: Cluster, rng: Random) -> Script:
-    """A leader that nobody hears fills its log; another one is chosen and stays busy when the first comes back.
+    """Let an isolated leader fill its log, then reconnect it while a new leader is busy.
 
-    What the first one has to give up is long, and what it has to take instead comes in many pieces.
+    The old leader must discard many entries and receives their replacements in many messages.
     """
     cast = _cast(cluster, rng, 2)
     if not cast:
@@ -184,7 +185,7 @@ def diverge(cluster: Cluster, rng: Random) -> Script:
         second = next(v for v in rest if _leads(v))
         _burst(cluster, second, 330, 0.01)
         yield rng.uniform(0.2, 0.5)
-        # Or what the second one sent all the while would arrive first, in order.
+        # Otherwise, the messages that the second leader sent during the partition would arrive first, in order.
         cluster.break_connection(first, second)
         cluster.heal(keep_connections=True)
         yield 3.0
@@ -193,9 +194,9 @@ def diverge(cluster: Cluster, rng: Random) -> Script:
 
 
 def stale_snapshot(cluster: Cluster, rng: Random) -> Script:
-    """A voter that was away fetches a snapshot slowly while the next leader, which kept its log, sends it all entries.
+    """Make a lagging voter fetch a snapshot slowly while a new leader with an uncompacted log sends it all entries.
 
-    When the file is there, the voter is long past it.
+    The snapshot is obsolete when the download completes.
     """
     cast = _cast(cluster, rng, 2)
     if not cast:
@@ -210,13 +211,13 @@ def stale_snapshot(cluster: Cluster, rng: Random) -> Script:
         return lambda: bool(done)
 
     try:
-        # The heir's next snapshot is far away from now on.
+        # After this compaction, the successor does not take another snapshot for a long time.
         if not (yield compacts(heir)):
             return
         others = [v for v in cluster.voters if v is not away]
         _cut(cluster, [away], others)
         for other in others:
-            # Or what is under way would arrive after the cut.
+            # Otherwise, messages in flight would arrive after the partition heals.
             cluster.break_connection(away, other)
         left_at = _last(away)
         _burst(cluster, first, 40, 0.006)
@@ -237,7 +238,7 @@ def stale_snapshot(cluster: Cluster, rng: Random) -> Script:
 
 
 def crash_installing(cluster: Cluster, rng: Random) -> Script:
-    """A voter loses its power when it has taken a snapshot in place of its log, and its journal does not say so yet."""
+    """Crash a voter after it has installed a snapshot but before its journal records the installation."""
     cast = _cast(cluster, rng, 2)
     if not cast:
         return
@@ -272,7 +273,7 @@ def crash_installing(cluster: Cluster, rng: Random) -> Script:
 
 
 def crash_compacting(cluster: Cluster, rng: Random) -> Script:
-    """A voter loses its power when its snapshot is there and its journal still holds what lies behind it."""
+    """Crash a voter after it has written a snapshot but before it has compacted its journal."""
     cast = _cast(cluster, rng, 1)
     if not cast:
         return
@@ -299,15 +300,15 @@ def crash_compacting(cluster: Cluster, rng: Random) -> Script:
 
 
 def return_empty(cluster: Cluster, rng: Random) -> Script:
-    """Of the two voters that hold what was acknowledged, one loses its disk and the other its power.
+    """Erase the disk of one of the two voters that store an acknowledged entry, and crash the other.
 
-    Were the empty one to vote under its old name, it would make the third one, which knows nothing of it, the leader.
+    If the erased voter could vote under its old name, it would elect the third voter, which lacks the entry.
     """
     cast = _cast(cluster, rng, 2)
     if not cast:
         return
     first, *rest = cast
-    # Together with the leader they are just enough; the others are away.
+    # These voters and the leader form a bare majority. The remaining voters are disconnected.
     needed = len(cluster.voters) // 2
     wiped, away = rest[0], rest[needed:]
     if not cluster.membership.may_wipe(wiped) or not away:
@@ -326,7 +327,7 @@ def return_empty(cluster: Cluster, rng: Random) -> Script:
             cluster.world.after(rng.uniform(2.0, 2.5), lambda voter=voter: cluster.restart(voter))  # type: ignore[misc]
         for voter in away:
             for other in (wiped, *down):
-                # Or what was on its way to the one that is away would arrive.
+                # Otherwise, messages in flight to the disconnected voter would still arrive.
                 cluster.break_connection(voter, other)
         cluster.heal(keep_connections=True)
         yield 2.5
@@ -335,9 +336,10 @@ def return_empty(cluster: Cluster, rng: Random) -> Script:
 
 
 def two_changes(cluster: Cluster, rng: Random) -> Script:
-    """A leader that reaches one of four others is told to remove two of those that it does not reach.
+    """Ask a leader that reaches only one of four peers to remove two of the unreachable peers.
 
-    Were it to do both at once, the two would be a majority of three, and those that it does not reach are one of five.
+    If both removals took effect at once, there would be two majorities: the leader and its peer (two of three), and the
+    unreachable peers (three of five).
     """
     cast = _cast(cluster, rng, 4)
     if not cast or not cluster.membership.at_rest:
@@ -355,7 +357,7 @@ def two_changes(cluster: Cluster, rng: Random) -> Script:
 
 
 def return_unapplied(cluster: Cluster, rng: Random) -> Script:
-    """A voter loses its power with a list of voters in its log that it has not applied."""
+    """Crash a voter whose log contains a voter list that it has not applied."""
     cast = _cast(cluster, rng, 2)
     if not cast or not cluster.membership.at_rest:
         return
@@ -379,7 +381,7 @@ def return_unapplied(cluster: Cluster, rng: Random) -> Script:
 
 
 def _behind(voter: VoterMachine, index: int) -> bool:
-    """Whether it has compacted the entry after `index`."""
+    """Return whether the voter has compacted the entry after `index`."""
     return voter.node is not None and voter.node.journal.first_index > index
 
 

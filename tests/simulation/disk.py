@@ -1,4 +1,4 @@
-"""A disk that keeps what was synced and forgets the rest."""
+"""A simulated disk that keeps synced data and loses unsynced data."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ SLOW_S = (0.02, 0.3)
 
 
 class Disk:
-    """A journal's store. The driver calls `write` when the virtual fsync returns."""
+    """The storage of a journal. The driver calls `write` when the virtual fsync returns."""
 
     def __init__(self, owner: str) -> None:
         self.owner = owner
         self.facts: dict[str, str] = {}
         self.entries: dict[int, LogEntry] = {}
-        #: everything up to here is in the journal or in a snapshot
+        #: All entries up to this index are in the journal or in a snapshot.
         self.base = 0
-        #: whether some replica has applied the entry at an index with a term
+        #: Returns whether any replica has applied the entry with this index and term.
         self.committed: Callable[[int, int], bool] = lambda index, term: False
-        #: seconds of one fsync, at least and at most
+        #: The minimum and maximum duration of an fsync, in seconds.
         self.fsync_s = FAST_S
-        #: less free space than the floor: the voter's door closes
+        #: Free space is below the minimum, so the voter rejects new commands.
         self.low = False
-        #: no space at all: the next write fails
+        #: The disk is completely full, so the next write fails.
         self.full = False
 
     def load(self) -> StoredLog:
@@ -55,13 +55,13 @@ class Disk:
         self.facts.update(batch.facts)
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether this entry would be there after a power cut."""
+        """Return whether this entry would survive a power failure."""
         entry = self.entries.get(index)
         return index <= self.base if entry is None else entry[2] == term
 
     @property
     def list_at(self) -> int | None:
-        """Index of the last list of voters among the entries; None when there is none."""
+        """Return the index of the last entry that contains a voter list, or None."""
         return max((i for i, (data, _, _) in self.entries.items() if data[0] == CONFIGURATION), default=None)
 
     def _check(self, facts: dict[str, str]) -> None:
@@ -73,7 +73,7 @@ class Disk:
             raise Broken(f"{self.owner}: the vote of term {after} changed from {vote_before} to {vote_after or 'none'}")
 
     def _check_kept(self, first: int, anew: Sequence[LogEntry]) -> None:
-        """What is committed never leaves a disk that holds it, not even for a moment."""
+        """Check that a committed entry is never removed from the disk, even temporarily."""
         written = {index for _, index, _ in anew}
         for _, index, term in self.entries.values():
             if index >= first and index not in written and self.committed(index, term):

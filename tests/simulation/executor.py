@@ -1,4 +1,4 @@
-"""A simulated executor: it obeys committed jobs under leases as the agent does; its processes only take time."""
+"""A simulated executor that runs committed jobs under leases, like the agent. Its processes only consume time."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from tests.simulation.loop import Clock
 from tests.simulation.world import World
 
 BEAT_S = 0.4
-#: a process is dead so long before its lease is over
+#: A process is killed this long before its lease expires.
 MARGIN_S = 0.7
-#: nothing is started on a view that is older than this
+#: No job is started if the replica's view is older than this.
 OLD_VIEW_MS = 1_000
 SLOTS = 2
 
 
 class Process:
-    """A running attempt. It ends by itself, when it is stopped, or when its lease is over on its machine's clock."""
+    """A running attempt. It ends when it finishes, is stopped, or its lease expires by the machine's clock."""
 
     def __init__(self, node: str, row: Job, work: Work, clock: Clock, lease_ends_at: float) -> None:
         self.node = node
@@ -48,7 +48,9 @@ class Process:
 
 
 class Executor:
-    """One node's hands. `replica` is its own, `record` sends a beat and returns once it was applied."""
+    """The executor of one node. `replica` is the local replica, and `record` sends a heartbeat and waits until it is
+    applied.
+    """
 
     def __init__(
         self,
@@ -80,11 +82,11 @@ class Executor:
             group.create_task(self._passes())
 
     def die(self) -> None:
-        """The machine lost its power."""
+        """Simulate a power failure."""
         for process in self._held.values():
             process.alive = False
 
-    # Signs of life
+    # Heartbeats
 
     async def _join(self) -> None:
         facts = PeerFacts(hostname=self._node, cpu_slots=SLOTS, feature_level=SUPPORTED_FEATURE_LEVEL)
@@ -186,7 +188,7 @@ class Executor:
             await self._end(_completion(process, self._rng), row)
 
     async def _end(self, command: Command, row: Job) -> None:
-        """Report until answered; now and then once more, as a client that did not get the answer."""
+        """Report the result until it is acknowledged. Sometimes repeat it, as if the response had been lost."""
         result = await self._propose(command)
         if self._rng.random() < 0.2:
             await asyncio.sleep(self._rng.uniform(0.0, 1.0))

@@ -1,11 +1,11 @@
-"""Seeds that once broke, with what it was. `make simulate` runs them all."""
+"""Regression seeds and the bugs that they found. `make simulate` runs all of them."""
 
 from __future__ import annotations
 
 from tests.simulation.fault_plan import WEIGHTS
 from tests.simulation.run import Options
 
-#: kinds of faults that came later: with them in the draw, an earlier seed gives another run
+#: Fault kinds that older seeds must exclude, because including them would change those seeds' runs.
 _LATER = ("two_changes", "return_unapplied", "crash_installing", "crash_compacting")
 _FIRST = Options(kinds=tuple(kind for kind in WEIGHTS if kind not in _LATER))
 

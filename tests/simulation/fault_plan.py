@@ -1,4 +1,4 @@
-"""Which faults strike when: drawn before the run, so that a failing run can be repeated with fewer of them."""
+"""The fault schedule. It is generated before the run so that a failing run can be repeated with fewer faults."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from random import Random
 
-#: kind of fault -> how often among the others
+#: Fault kind -> relative frequency.
 WEIGHTS = {
     "crash": 4,
     "crash_leader": 4,
@@ -47,7 +47,7 @@ FIRST_S = 1.2
 
 @dataclass(frozen=True, slots=True)
 class PlannedFault:
-    """One fault at a virtual second; `seed` decides whom it hits and how long it lasts."""
+    """A fault at a virtual time. `seed` determines its target and duration."""
 
     number: int
     at_s: float
@@ -56,7 +56,7 @@ class PlannedFault:
 
 
 def draw(seed: int, until_s: float, kinds: Iterable[str] = ()) -> list[PlannedFault]:
-    """The faults of one run; `kinds` narrows them."""
+    """Generate the faults of one run, restricted to `kinds` if given."""
     rng = Random(f"faults {seed}")
     known = [k for k in WEIGHTS if k in (set(kinds) or WEIGHTS)]
     weights = [WEIGHTS[k] for k in known]

@@ -1,4 +1,4 @@
-"""What befalls a cluster: one fault after the other, some of them aimed."""
+"""Injects a sequence of random and scripted faults into a cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.simulation.world import BEGAN_AT
 
 
 class Faults:
-    """Carries out a plan until it is stopped. Each strike has a random source of its own."""
+    """Executes a fault plan until it is stopped. Each fault has its own random number generator."""
 
     def __init__(self, cluster: Cluster, plan: Sequence[PlannedFault]) -> None:
         self._cluster = cluster
@@ -35,7 +35,7 @@ class Faults:
     def _strike(self, strike: PlannedFault) -> None:
         if self._stopped:
             return
-        # A strike draws from its own source, so that what is left out changes nothing about the others.
+        # Each fault uses its own generator, so omitting one fault does not change the others.
         self._rng = Random(strike.seed)
         self._number = strike.number
         if strike.kind in DIRECTED:
@@ -97,14 +97,14 @@ class Faults:
         self._down(self._rng.choice(self._cluster.followers))
 
     def _crash_writing(self) -> None:
-        """A crash in the moment in which a batch is on its way to the disk."""
+        """Crash a voter while it is writing a batch to disk."""
         voter = self._some()
         self._when_writing(voter, lambda: self._down(voter, 0.01, 0.5), after=0.0)
 
     def _catch_unsynced(self) -> None:
-        """One voter cut off, one with a slow disk, then the two that made the majority lose their power.
+        """Partition one voter, slow down another voter's disk, then crash the two voters that formed the majority.
 
-        Whatever was acknowledged before it was on two disks is gone when those that come back first decide.
+        An entry that was acknowledged before it reached two disks is lost if the first voters to return elect a leader.
         """
         leader = self._cluster.leader()
         others = self._others(leader) if leader is not None else []
@@ -128,7 +128,7 @@ class Faults:
         self._when_writing(slow[0], off, after=self._rng.uniform(0.05, 0.4))
 
     def _when_writing(self, voter: VoterMachine, then: Callable[[], None], *, after: float) -> None:
-        """Run `then` a while into a batch's way to the disk, or after half a second without one."""
+        """Call `then` shortly after a batch write starts, or after half a second if no write starts."""
         delay = self._rng.uniform(0.0, 0.02)
 
         def look(left: int) -> None:
@@ -151,7 +151,7 @@ class Faults:
         self._after(0.2, 3.0, self._cluster.heal)
 
     def _bridge(self) -> None:
-        """One voter sees both sides, which do not see each other."""
+        """Partition the cluster so that only one voter can reach both sides."""
         bridge = self._some()
         others = self._others(bridge)
         half = len(others) // 2
@@ -169,7 +169,7 @@ class Faults:
         self._after(0.5, 4.0, self._cluster.heal)
 
     def _return_late(self) -> None:
-        """A voter is cut off, with its connections up, until its election is long due; then it comes back."""
+        """Partition a voter without closing its connections, and heal it long after its election timeout."""
         leader = self._cluster.leader()
         others = self._others(leader) if leader is not None else []
         if not others or self._cluster.network.cuts:
@@ -198,7 +198,7 @@ class Faults:
         self._cluster.break_connection(a, b)
 
     def _flap(self) -> None:
-        """A connection that breaks again and again: much is sent twice."""
+        """Break a connection repeatedly, which causes many retransmissions."""
         a, b = self._two()
         self._tell(f"flap {a.name} - {b.name}")
         for i in range(12):
@@ -235,7 +235,7 @@ class Faults:
         self._after(0.5, 3.0, recover)
 
     def _full_disk(self) -> None:
-        """Free space goes below the floor, sometimes to nothing; then somebody makes room."""
+        """Reduce free space below the minimum, sometimes to zero, and restore it later."""
         voter = self._cluster.leader() if self._rng.random() < 0.5 else self._some()
         if voter is None:
             return
@@ -256,7 +256,7 @@ class Faults:
 
         self._world.after(span, recover)
 
-    # Orders
+    # Operator commands
 
     def _transfer(self) -> None:
         self._tell("transfer")

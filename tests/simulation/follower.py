@@ -1,4 +1,4 @@
-"""One simulated machine with a follower: the real feed replica, an executor, and a machine's crashes and pauses."""
+"""A simulated follower machine with the real feed replica and an executor. The machine can crash and pause."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.simulation.world import World
 
 
 class Follower:
-    """`watch` is told whenever its replica applied something."""
+    """A follower machine. `watch` is called whenever its replica has applied entries."""
 
     def __init__(
         self,
@@ -48,7 +48,7 @@ class Follower:
         self.replica: FollowerReplica | None = None
         self.lives = 0
         self.paused = False
-        #: the last index that was compared with the log, and after how many snapshots
+        #: The last index that was compared with the log, and the snapshot count at that time.
         self.seen = 0
         self.snapshots = 0
 
@@ -102,7 +102,7 @@ class Follower:
                 out.truncate(draft.stat().st_size // 2)
 
     def end(self) -> None:
-        """Forget what it was about to do."""
+        """Discard the machine's pending work."""
         if self._loop is not None:
             self._loop.kill()
 
@@ -120,5 +120,5 @@ class Follower:
         return self._answer if self.alive and not self.paused else None
 
     def _answer(self, scope: dict[str, Any], body: bytes, reply: Callable[[Answer | None], None]) -> None:
-        """Others probe it; nothing else is asked of it here."""
+        """Respond to a probe, which is the only request that a simulated follower receives."""
         reply(Answer(200, {}, msgspec.json.encode({"node_id": self.name})))

@@ -1,4 +1,4 @@
-"""HTTP between simulated machines: what httpx offers, over virtual time, to a machine's ASGI application."""
+"""An httpx-like client that calls the ASGI applications of simulated machines in virtual time."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from tests.simulation.world import World
 
 @dataclass(slots=True)
 class Answer:
-    """A response; `cut_short` says that the connection broke in its body."""
+    """An HTTP response. `cut_short` means that the connection broke during the body."""
 
     status_code: int = 0
     headers: dict[str, str] = field(default_factory=dict)
     content: bytes = b""
     cut_short: bool = False
-    #: where the body comes from while it is made
+    #: The source of a streaming body.
     pipe: Pipe | None = None
     patience_s: float | None = None
 
@@ -53,12 +53,12 @@ class Answer:
         yield self.content
 
 
-#: a machine's server: (scope, body, reply); the reply is None when it dies first
+#: A machine's request handler: (scope, body, reply). `reply` receives None if the machine crashes first.
 Serve = Callable[[dict[str, Any], bytes, Callable[[Answer | None], None]], None]
 
 
 class Http:
-    """Stands in for `httpx.AsyncClient` at one machine. `servers` maps host names to who listens there now."""
+    """Replaces `httpx.AsyncClient` on one machine. `servers` maps host names to their current request handlers."""
 
     def __init__(self, world: World, network: Network, owner: str, servers: Mapping[str, Callable[[], Serve | None]]):
         self._world = world
@@ -117,7 +117,7 @@ class Http:
             if answered.done():
                 return
             if not self._network.reachable(self._owner, host):
-                # What a cut holds back arrives after it.
+                # A response that is blocked by a partition arrives after the partition heals.
                 self._world.after(0.2, lambda: arrive(answer))
             elif answer is None:
                 answered.set_exception(httpx.ReadError("the connection broke"))
@@ -135,7 +135,7 @@ class Http:
 
 
 async def run_asgi(app: Any, scope: dict[str, Any], body: bytes, begin: Callable[[Answer], None]) -> Answer | None:
-    """One request through an ASGI application; an answer that goes on is given to `begin`, and None is returned."""
+    """Send one request to an ASGI application. For a streaming response, call `begin` with it and return None."""
     answer = Answer()
     chunks: list[bytes] = []
     pipe: Pipe = scope["extensions"][BODY_WRITER]
@@ -144,7 +144,7 @@ async def run_asgi(app: Any, scope: dict[str, Any], body: bytes, begin: Callable
     async def receive() -> dict[str, Any]:
         nonlocal asked
         if asked:
-            # The client stays until it has its answer.
+            # The client stays connected until it has received the response.
             await asyncio.get_running_loop().create_future()
         asked = True
         return {"type": "http.request", "body": body, "more_body": False}

@@ -1,4 +1,4 @@
-"""The committed log applied once more, with an eye on what no transition may do, and on who runs what."""
+"""Replays the committed log to check the invariants of state transitions and job execution."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ class Running(Protocol):
     fence: int
 
     def honours(self) -> bool:
-        """Whether it runs on a lease that its executor believes in now."""
+        """Return whether the process runs under a lease that its executor currently considers valid."""
         ...
 
 
 class JobChecks:
-    """Applies each committed entry when the first replica does, and fails the run when a promise breaks."""
+    """Applies each committed entry when the first replica does, and fails the run if an invariant is violated."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -44,7 +44,7 @@ class JobChecks:
     # The log
 
     def apply(self, index: int, term: int, entry: bytes) -> bytes:
-        """Returns the chain after the entry."""
+        """Apply an entry and return the resulting chain hash."""
         machine = self.machine
         commands = decode_entry(entry).commands
         results = machine.apply(index, term, entry)
@@ -72,7 +72,7 @@ class JobChecks:
             self.games[row.spec.config] = self.games.get(row.spec.config, 0) + inner.counts.get("games", 0)
 
     def _look(self, index: int) -> None:
-        """One live job an item, one job a fence, and the table's games are the reports' games."""
+        """Check that each item has at most one live job, fences are unique, and game counts match the reports."""
         state = self.machine.state
         held: dict[str, str] = {}
         for peer in state.peers:
@@ -92,7 +92,7 @@ class JobChecks:
                 )
 
     def finish(self) -> str | None:
-        """What does not add up at the end, or None."""
+        """Describe an inconsistency in the final state, or return None."""
         done = {n for n, w in self.machine.state.work.items() if w.status is WorkStatus.COMPLETED}
         if done != self.completed.keys():
             return f"completed in the table but not by a report, or the other way round: {done ^ self.completed.keys()}"
@@ -101,7 +101,7 @@ class JobChecks:
     # The machines
 
     def start(self, process: Running) -> None:
-        """A process started; no other machine may honour a lease of the same item now."""
+        """Record a process start, and check that no other machine holds a valid lease for the same item."""
         self._running = [r for r in self._running if r.honours()]
         for other in self._running:
             if other.work == process.work and other.job != process.job:

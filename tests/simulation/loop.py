@@ -1,4 +1,4 @@
-"""An asyncio loop on virtual time, one a machine, so that a clock's rate, a pause and a crash are the machine's own."""
+"""An asyncio loop on virtual time. Each machine has one, so clock drift, pauses and crashes are per machine."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from tests.simulation.world import Broken, World
 
 T = TypeVar("T")
 
-#: timers are late by this much
+#: Timers fire this many seconds late.
 RESOLUTION_S = 1e-6
 
 
 class Clock:
-    """A machine's monotonic seconds: they begin anywhere and run at their own rate."""
+    """A machine's monotonic clock, with an arbitrary offset and its own rate."""
 
     def __init__(self, world: World, rate: float, started_at: float) -> None:
         self._world = world
@@ -30,25 +30,25 @@ class Clock:
         return self._started_at + (self._world.now - self._origin) * self.rate
 
     def when(self, at: float) -> float:
-        """The virtual second at which this clock shows `at`."""
+        """Return the virtual time at which this clock reads `at`."""
         return self._origin + (at - self._started_at) / self.rate
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):
-    """What tasks, futures, sleeps, timeouts and threads of asyncio need, and no more."""
+    """The minimal event loop that asyncio tasks, futures, sleeps, timeouts and threads need."""
 
     def __init__(self, world: World, clock: Clock) -> None:
         self._world = world
         self._clock = clock
         self._ready: deque[asyncio.Handle] = deque()
         self._due = False
-        #: in the order of their making, so that a crash cancels them in the same order each time
+        #: Tasks in creation order, so that a crash cancels them in a deterministic order.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._dead = False
         self.paused = False
 
     def enter(self) -> None:
-        """What runs next runs on this loop."""
+        """Make this loop the running event loop."""
         events._set_running_loop(self)
 
     def time(self) -> float:
@@ -101,8 +101,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 self._ready.append(handle)
                 self._soon()
 
-        # A clock that runs at its own rate may show a hair less than `when` at that moment, and whoever then waits for
-        # the rest would wait for ever: time has to pass.
+        # A drifting clock may read slightly less than `when` at that time. Always advance time, or a task that sleeps
+        # for the remainder would never finish.
         self._world.at(max(self._clock.when(when), self._world.now) + RESOLUTION_S, due)
         return handle
 
@@ -146,7 +146,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return task
 
     def run_in_executor(self, executor: Any, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
-        """Another thread's work happens at one moment, some milliseconds from now."""
+        """Simulate a worker thread by running the function atomically a few milliseconds from now."""
         future: asyncio.Future[T] = self.create_future()
 
         def work() -> None:
@@ -171,7 +171,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             self._soon()
 
     def kill(self) -> None:
-        """The process is gone: its tasks end here and nothing they do any more is seen by anyone."""
+        """Simulate process death: cancel all tasks and hide any further effects that they have."""
         self.enter()
         self._dead = True
         for task in list(self._tasks):

@@ -1,4 +1,4 @@
-"""Voters that are added and removed while everything else goes wrong."""
+"""Adds and removes voters while other faults are injected."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 Then = Callable[[], None]
 ROUNDS = 5
 FOREVER = 1_000
-#: a new voter has found the others after this time
+#: The time that a new voter needs to connect to its peers.
 CONNECTED_S = 1.0
 
 
@@ -27,7 +27,7 @@ def _nothing() -> None: ...
 
 
 class Membership:
-    """One machine more than the cluster begins with: by turns one joins with an empty disk and one is removed."""
+    """Membership changes with one spare machine: joins with an empty disk alternate with removals."""
 
     def __init__(self, cluster: Cluster, size: int, make: Callable[[str, bool], VoterMachine]) -> None:
         self._cluster = cluster
@@ -37,25 +37,25 @@ class Membership:
         self.orders = 0
         self.changed = 0
         self._changed_at = 0.0
-        #: the voter that lost its disk, until it is one again
+        #: The voter that lost its disk, until it has rejoined.
         self.replacing = ""
         self.wipes = 0
         self.replaced = 0
 
     def names(self) -> tuple[str, ...]:
-        """The voters as far as they are committed."""
+        """Return the names in the committed voter list."""
         row = self._cluster.checks.job_checks.machine.state.voters
         return tuple(v.node for v in row.voters) if row.index else tuple(f"v{i + 1}" for i in range(self._size))
 
     @property
     def at_rest(self) -> bool:
-        """Whether every machine that runs is a voter, has been one long enough to be connected, and stays one."""
+        """Return whether every running machine is a voter that has had time to connect and is not being removed."""
         if self._cluster.world.now - self._changed_at < CONNECTED_S:
             return False
         return not self.replacing and sorted(v.name for v in self._cluster.voters) == sorted(self.names())
 
     def change(self, rng: Random) -> None:
-        """Add the machine that stands by, or remove a voter."""
+        """Add the spare machine or remove a voter."""
         self.orders += 1
         names = self.names()
         if len(names) > self._size:
@@ -73,17 +73,17 @@ class Membership:
     # A voter that lost its disk
 
     def may_wipe(self, voter: VoterMachine) -> bool:
-        """One at a time, of a whole cluster that has a name on every disk: more is more than a majority can bear."""
+        """Return whether a disk loss is tolerable: one at a time, in a complete cluster whose ID is on every disk."""
         names = self.names()
         known = [v for v in self._cluster.voters if v.name in names and v.disk.facts.get("cluster_id")]
         row = self._cluster.checks.job_checks.machine.state.voters
-        # A list under way may have fewer voters, and then bear less.
+        # A pending voter list may be smaller and therefore tolerate fewer failures.
         under_way = any((v.disk.list_at or 0) > row.index for v in known)
         whole = len(known) == len(names) >= self._size
         return not self.replacing and row.index > 0 and voter.name in names and whole and not under_way
 
     def wiped(self, voter: VoterMachine, after_s: float) -> None:
-        """People notice after a while: it is removed, and comes back as a new voter."""
+        """Simulate an operator who, after a delay, removes the wiped voter and adds it again as a new voter."""
         self.replacing = voter.name
         self.wipes += 1
         self._cluster.world.after(after_s, lambda: self._replace(voter))
@@ -106,7 +106,7 @@ class Membership:
         self._join(voter.name, FOREVER, back)
 
     def _join(self, name: str, rounds: int, then: Then = _nothing) -> None:
-        """A machine starts with an empty disk and is made a voter."""
+        """Start a machine with an empty disk and add it as a voter."""
         self.orders += 1
         voter = self._make(name, True)
         self._cluster.voters.append(voter)
@@ -114,7 +114,7 @@ class Membership:
         self._cluster.world.log(f"add voter {name}")
         self._add(voter, f"change-{self.orders}", rounds, then)
 
-    # Orders to the leader
+    # Requests to the leader
 
     def _add(self, voter: VoterMachine, request: str, rounds: int, then: Then = _nothing) -> None:
         leader = self._cluster.leader()
@@ -143,14 +143,14 @@ class Membership:
             self._cluster.world.after(0.5, lambda: self._remove(name, request, rounds - 1, then))
 
     def order_removal(self, leader: VoterMachine, name: str) -> None:
-        """Once, to this leader; nobody waits for the answer."""
+        """Send a removal request to this leader once, without waiting for the response."""
         self.orders += 1
         request = f"change-{self.orders}"
         self._cluster.world.log(f"{leader.name} is told to remove voter {name}")
         leader.call(lambda node: membership_change.remove(node, name, request, lambda outcome: None))
 
     def _call(self, leader: VoterMachine, order: Callable[[Voter], None], done: Callable[[Outcome], None]) -> None:
-        """An order that dies with its leader is answered, too: by whoever waits for it."""
+        """Send a request to the leader. `done` is called even if the leader crashes first."""
         life = leader.life
         leader.call(order)
 
@@ -181,7 +181,7 @@ class Membership:
         return done
 
     def left(self, voter: VoterMachine) -> None:
-        """A voter learned that it is none any more: its machine stands by, with its disk wiped when it joins."""
+        """Turn a removed voter into the spare machine. Its disk is wiped when it rejoins."""
         if voter.name == self.replacing:
             return
         self._cluster.voters.remove(voter)

@@ -1,4 +1,4 @@
-"""Connections between voters: ordered, delayed, cut in one direction or both, broken."""
+"""Ordered connections between voters, with delays, one-way or two-way partitions, and disconnects."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from tests.simulation.world import World
 
 @dataclass(slots=True, eq=False)
 class Connection:
-    """One TCP connection. What a cut holds back arrives after it, in order, or is lost with the connection."""
+    """A TCP connection. Frames blocked by a partition arrive in order after it heals, unless the connection breaks."""
 
     pair: tuple[str, str]
     up: bool = True
-    #: frames under way by sender; an arrival takes the oldest
+    #: Frames in flight, by sender. Each delivery takes the oldest frame.
     under_way: dict[str, deque[bytes]] = field(default_factory=lambda: defaultdict(deque))
-    #: arrivals by sender that a cut prevented
+    #: The number of deliveries that a partition blocked, by sender.
     stalled: Counter[str] = field(default_factory=Counter)
     #: delivery time of the last frame by sender
     last_at: dict[str, float] = field(default_factory=dict)
@@ -31,11 +31,11 @@ class Network:
         self._world = world
         self._deliver = deliver
         self.connections: dict[tuple[str, str], Connection] = {}
-        #: directions (from, to) that carry nothing now
+        #: The directions (from, to) that are currently blocked.
         self.cuts: set[tuple[str, str]] = set()
         self.slowness = 1.0
         self.messages = 0
-        #: log entries that appends carried, repeats included
+        #: The number of log entries sent in appends, including retransmissions.
         self.entries_sent = 0
 
     def connection(self, a: str, b: str) -> Connection | None:
@@ -46,7 +46,7 @@ class Network:
         self.connections[pair] = Connection(pair)
 
     def close(self, a: str, b: str) -> bool:
-        """Break the connection; whatever is under way on it is lost."""
+        """Break the connection and drop its frames in flight."""
         connection = self.connections.pop((min(a, b), max(a, b)), None)
         if connection is None:
             return False
@@ -60,13 +60,13 @@ class Network:
         self.cuts.add((sender, receiver))
 
     def heal(self) -> None:
-        """Undo all cuts: what they held back arrives now."""
+        """Heal all partitions and deliver the blocked frames."""
         self.cuts.clear()
         self.slowness = 1.0
         self.carry_on()
 
     def carry_on(self) -> None:
-        """What cuts held back sets out again; where there still is one it waits on."""
+        """Resend blocked frames. Frames on links that are still partitioned keep waiting."""
         for connection in list(self.connections.values()):
             stalled, connection.stalled = connection.stalled, Counter()
             for sender, count in stalled.items():
@@ -74,7 +74,7 @@ class Network:
                     self._carry(connection, sender)
 
     def delay(self) -> float:
-        """Seconds that the next message takes."""
+        """Return the latency of the next message in seconds."""
         delay = (0.0001 + 0.0019 * self._world.rng.random()) * self.slowness
         if self._world.rng.random() < 0.01:
             delay += 0.05 * self._world.rng.random()

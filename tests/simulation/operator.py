@@ -1,4 +1,4 @@
-"""Who sets the cluster up and gives it orders: settings, drains, pauses, cancelled items, bursts of work."""
+"""A simulated operator who configures the cluster, drains nodes, and submits, pauses and cancels work."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ SETTINGS = {
 
 
 class Operator:
-    """Its orders go to any voter and are repeated until they are answered, or not."""
+    """Sends commands to random voters and retries them a limited number of times."""
 
     def __init__(self, world: World, voters: list[VoterMachine], job_checks: JobChecks) -> None:
         self._world = world
@@ -65,7 +65,7 @@ class Operator:
             self._order(ChangeSetting(name, settings_codec.encode(value)), rounds=1_000)
 
     def act(self, rng: Random) -> None:
-        """One order of the kind people give while things go wrong."""
+        """Send one command that an operator might issue during an incident."""
         state = self._job_checks.machine.state
         peers = sorted(state.peers)
         live = sorted(name for peer in peers for name in state.index.live_jobs_of(peer))
@@ -85,11 +85,11 @@ class Operator:
                 self._order(StopJob(job.job, job.fence, "a test"))
 
     def calm(self) -> None:
-        """Work goes on: an order to pause may have arrived after the one that ended it."""
+        """Resume work, because a delayed pause command may have arrived after the matching resume command."""
         self._order(PauseCluster(False), rounds=1_000)
 
     def burst(self, voter: VoterMachine) -> None:
-        """One more item, proposed at this voter; nobody waits for the answer."""
+        """Propose one work item at this voter without waiting for the response."""
         self._orders += 1
         item = AddWork(f"burst-{self._orders}", "burst", params={"n": "y" * 1_000}, ttl_ms=1)
         voter.call(lambda node: node.submit([encode_command(item)], 2.0, lambda outcome: None))
@@ -100,7 +100,7 @@ class Operator:
         self._attempt(encode_command(order), rounds)
 
     def _attempt(self, order: bytes, rounds: int) -> None:
-        """The same bytes again and again, wherever somebody listens, until one answer says that it took effect."""
+        """Resend the same encoded command to available voters until a response confirms that it took effect."""
         alive = [v for v in self._voters if v.alive]
         done = False
 

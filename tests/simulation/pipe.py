@@ -1,4 +1,4 @@
-"""An answer that goes on: what is written at one machine comes out at another, in order, until it breaks."""
+"""A streaming response that delivers bytes in order between two machines until the connection breaks."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ import httpx
 from tests.simulation.network import Network
 from tests.simulation.world import World
 
-#: bytes on their way and unread before the connection takes no more
+#: The number of in-flight and unread bytes at which writes block.
 HIGH_WATER = 8_000
-#: what a cut holds back sets out again after this time
+#: The retry interval for data that a partition has blocked.
 AGAIN_S = 0.2
 
 
 class Pipe:
-    """One connection's answer, between two machines and their loops."""
+    """The response body of one connection between two machines and their event loops."""
 
     def __init__(self, world: World, network: Network, writer: str, reader: str) -> None:
         self._world = world
         self._network = network
         self._ends = (writer, reader)
-        #: oldest first; an arrival takes the oldest, and None is the end
+        #: Chunks in flight, oldest first. None marks the end of the stream.
         self._under_way: deque[bytes | None] = deque()
         self._last_at = 0.0
         self._arrived: deque[bytes | None] = deque()
         self._unread = 0
         self._waiting: list[asyncio.Future[None]] = []
         self._broken = False
-        #: nobody reads any more
+        #: Whether the reader has disconnected.
         self.left = False
 
     # The writer's end
@@ -61,7 +61,7 @@ class Pipe:
             await self._changed()
 
     def break_off(self) -> None:
-        """The connection is gone, and what was under way with it."""
+        """Break the connection and drop the data in flight."""
         self._broken = True
         self._wake()
 
@@ -82,7 +82,7 @@ class Pipe:
     # The reader's end
 
     async def parts(self, patience_s: float | None) -> AsyncGenerator[bytes, None]:
-        """Raises httpx.ReadError when it breaks, httpx.ReadTimeout when nothing comes for so long."""
+        """Yield chunks. Raise httpx.ReadError on disconnect, or httpx.ReadTimeout after `patience_s` without data."""
         while True:
             while self._arrived:
                 part = self._arrived.popleft()

@@ -1,4 +1,4 @@
-"""The real controllers of one simulated voter, watched: they may act only while their node leads."""
+"""The real controllers of a simulated voter, with a check that they act only while their node is the leader."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.simulation.world import World
 if TYPE_CHECKING:
     from tests.simulation.voter import VoterMachine
 
-#: a controller reads, decides and proposes within this time of its look whether it leads
+#: The maximum time between a controller's leadership check and its proposal.
 LOOK_S = 1.0
 
 
 class Policies(Controllers):
-    """Controllers whose commands are counted against leadership."""
+    """Controllers that verify their node's leadership for each command."""
 
     def __init__(
         self, voter: VoterMachine, world: World, replica: RaftReplica, http: httpx.AsyncClient, clock: Clock

@@ -1,4 +1,4 @@
-"""Whoever hears its leader catches up with it, within a bounded time and while the leader stays busy."""
+"""Liveness check: a voter that can reach its leader catches up in bounded time, even while the leader is busy."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from tests.simulation.network import Connection, Network
 from tests.simulation.voter import LIMITS, VoterMachine
 from tests.simulation.world import World
 
-#: one part of a file, there and back
+#: The round-trip time for one snapshot part.
 PART_S = 0.004
 LOOK_S = 0.1
-#: what a leader has committed is known to a voter that hears it after this time, a snapshot's way included
+#: The time within which a connected voter must learn of a commit, including a snapshot transfer.
 CATCH_UP_S = 2.5
 
 
 @dataclass(frozen=True, slots=True)
 class _Span:
-    """A time in which nothing came between a leader and a voter."""
+    """A period of uninterrupted connectivity between a leader and a voter."""
 
     since: float
     goal: int
     term: int
     connection: Connection
     lives: tuple[int, int]
-    #: snapshots that the voter had installed
+    #: The number of snapshots that the voter had installed.
     installed: int
 
 
 class Progress:
-    """Looks at every pair of a leader and another voter."""
+    """Checks replication progress between each leader and every other voter."""
 
     def __init__(
         self, world: World, network: Network, voters: Sequence[VoterMachine], leader: Callable[[], VoterMachine | None]
@@ -42,7 +42,7 @@ class Progress:
         self._voters = voters
         self._leader = leader
         self._spans: dict[tuple[str, str], _Span] = {}
-        #: spans at whose end the voter had caught up
+        #: The number of periods after which the voter had caught up.
         self.caught_up = 0
 
     def start(self) -> None:
@@ -74,7 +74,7 @@ class Progress:
             self._spans[pair] = span if same else fresh
 
     def _span(self, leader: VoterMachine, voter: VoterMachine) -> _Span | None:
-        """One that begins now; None when something is between the two."""
+        """Start a new period, or return None if a fault separates the leader and the voter."""
         network = self._network
         connection = network.connection(leader.name, voter.name)
         if voter is leader or voter.node is None or leader.node is None or connection is None or not _well(voter):
@@ -93,7 +93,7 @@ def _well(voter: VoterMachine) -> bool:
 
 
 def _patience_s(leader: VoterMachine, voter: VoterMachine, span: _Span) -> float:
-    """By when a voter has caught up; one that fetches files meanwhile has two of them to fetch."""
+    """Return the time allowed to catch up, including two snapshot transfers if the voter fetches snapshots."""
     assert leader.node is not None
     assert voter.node is not None
     latest = leader.node.snapshots.latest

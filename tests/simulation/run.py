@@ -1,4 +1,4 @@
-"""One run: a cluster, clients and faults for a time, then quiet, then the checks."""
+"""One simulation run: a period with clients and faults, a period without faults, and the final checks."""
 
 from __future__ import annotations
 
@@ -27,28 +27,28 @@ from tests.simulation.faults import Faults
 from tests.simulation.switches import without
 from tests.simulation.world import BEGAN_AT, Broken, World
 
-#: one run, and how much of it is quiet at the end
+#: The duration of a run, and of the fault-free period at its end.
 VIRTUAL_S = 20.0
 QUIET_S = 6.0
 _MEMORY = Path("/dev/shm")
-#: the cycles of so many runs stay in memory together
+#: The number of runs between garbage collections.
 CLEAN_EVERY = 9
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How long a run is, and which of its faults strike."""
+    """The duration of a run and the faults to inject."""
 
     virtual_s: float = VIRTUAL_S
-    #: kinds of faults; none means all
+    #: The fault kinds to inject. Empty means all kinds.
     kinds: tuple[str, ...] = ()
-    #: numbers of the planned that happen; None means all
+    #: The numbers of the planned faults to inject. None means all faults.
     only: tuple[int, ...] | None = None
     #: corrections that are switched off
     disabled: tuple[str, ...] = ()
-    #: voters; 0 lets the seed choose
+    #: The number of voters. 0 lets the seed choose.
     size: int = 0
-    #: the longest that a turn is held up after it has looked at the clock; the library looks again
+    #: The maximum delay between a turn's clock reading and pysyncobj's own clock reading.
     held_up_s: float = 0.0
 
     def plan(self, seed: int) -> list[PlannedFault]:
@@ -56,7 +56,7 @@ class Options:
         return [s for s in drawn if self.only is None or s.number in self.only]
 
     def as_arguments(self) -> str:
-        """What the command line takes to run the same."""
+        """Return the command-line arguments that reproduce these options."""
         said = f" --seconds {self.virtual_s:g}" if self.virtual_s != VIRTUAL_S else ""
         said += f" --faults {','.join(self.kinds)}" if self.kinds else ""
         said += f" --voters {self.size}" if self.size else ""
@@ -69,14 +69,14 @@ class Options:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What a run came to."""
+    """The result of a run."""
 
     seed: int
     broken: str | None
     history: list[str]
     virtual_s: float
     cpu_s: float
-    #: what happened how often, by name
+    #: Event counts by name.
     counts: dict[str, int]
     #: virtual second of the failure, or of the end
     failed_at: float
@@ -90,7 +90,7 @@ def simulate(seed: int, options: Options = Options(), *, trace: bool = False) ->
     random.seed(seed)
     size = options.size or (5 if seed % 4 == 0 else 3)
     started = time.process_time()
-    # A run makes few cycles and ends soon; the collector would only walk the rows again and again.
+    # A run is short and creates few reference cycles, so garbage collection would only rescan the rows.
     gc.disable()
     broken: str | None = None
     with (
@@ -143,21 +143,21 @@ def _counts(cluster: Cluster) -> dict[str, int]:
 
 @contextmanager
 def _scaled_down() -> Iterator[None]:
-    """The product's constants as a small and short cluster needs them, and no threads."""
+    """Scale the product's constants down for a small, short-lived cluster, and replace threads with inline calls."""
 
     async def inline(func: Callable[..., Any], *args: Any, **options: Any) -> Any:
         return func(*args)
 
     with (
-        # One append holds a few entries, so that what a voter misses arrives in several.
+        # Limit an append to a few entries, so that catching up takes several appends.
         patch.object(pysyncobj_adapter, "APPEND_BYTES", 8 * 1024),
-        # A look of a controller takes the simulation's time; a few a second show all that matters.
+        # Controller passes slow down the simulation, and a few per second are enough.
         patch.object(manager, "MIN_PAUSE_S", 0.3),
         patch.object(manager, "BATCH", 4),
-        # Snapshots are written of tables that go on meanwhile, and of lists.
+        # Exercise both snapshot paths: large tables that change during the write, and small tables copied as lists.
         patch.object(state, "LONG_TABLE", 5),
         patch.object(state, "MAX_WRITES", 3),
-        # The file response's threads happen at one moment.
+        # Run the worker thread calls of file responses inline.
         patch.object(anyio.to_thread, "run_sync", inline),
     ):
         yield

@@ -1,4 +1,4 @@
-"""The shortest way to a failure: the same seed with fewer faults, as long as it still fails."""
+"""Minimizes a failing run by removing faults while the same seed still fails."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ SECONDS = 120.0
 
 
 def shrink(broken: Outcome, options: Options) -> tuple[Outcome, Options]:
-    """Drop faults by halves, then one by one, while the run still breaks; returns the last run that did.
+    """Remove faults by halves, then one by one, while the run still fails. Return the last failing run.
 
-    Any failure counts, for a run with fewer faults may show the same mistake elsewhere.
+    Any failure counts, because a run with fewer faults may reveal the same bug in a different way.
     """
     tries, until = TRIES, time.monotonic() + SECONDS
     failed_at_s = broken.failed_at - BEGAN_AT
-    # What struck after the failure had no part in it.
+    # Faults injected after the failure cannot have caused it.
     kept = [s.number for s in options.plan(broken.seed) if s.at_s <= failed_at_s]
     best, found = _again(broken.seed, options, kept)
     if not best.broken:

@@ -1,7 +1,7 @@
-"""The corrections of pysyncobj, each with what the voter does without it.
+"""Switches that disable individual corrections of pysyncobj.
 
-Nothing of this is in the product: a switch replaces functions of its modules while a run lasts. `make simulate-proof`
-shows that the simulation notices each of them.
+A switch patches product functions for the duration of a run, so the product contains no such switches. `make
+simulate-proof` verifies that the simulation detects each disabled correction.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ from statemachine.types import VoterInfo
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """What is replaced while a correction is off, and the faults under which that shows soonest."""
+    """The patches that disable a correction, and the faults that expose its absence fastest."""
 
     says: str
-    #: (class or module, attribute, what takes its place)
+    #: (class or module, attribute, replacement)
     patches: Sequence[tuple[object, str, Any]]
     kinds: tuple[str, ...] = ()
-    #: voters; 0 lets the seed choose
+    #: The number of voters. 0 lets the seed choose.
     size: int = 0
-    #: as in the run's options
+    #: See `Options.held_up_s`.
     held_up_s: float = 0.0
 
 
@@ -65,7 +65,7 @@ def without(names: Sequence[str]) -> Iterator[None]:
 
 
 def _append_whole(voter: Voter, peer: str, append: AppendEntries) -> None:
-    """Every append goes to the library as it came, which truncates behind its previous entry."""
+    """Pass every append unchanged to pysyncobj, which truncates the log after the append's previous entry."""
     if not guard.from_leader(voter, peer, append.term):
         return
     voter.journal.committed = 0
@@ -86,7 +86,7 @@ _take_reply = guard.on_append_reply
 
 
 def _go_back(voter: Voter, peer: str, reply: AppendReply) -> None:
-    """After a success the leader goes on where the reply says, whatever is on its way already."""
+    """Reset the next index from each successful reply, ignoring entries in flight."""
     _take_reply(voter, peer, reply)
     if reply.success and reply.term == voter.raft.term and voter.raft.role == LEADER:
         voter.raft.next_index[peer] = reply.next_index
@@ -96,7 +96,7 @@ def _go_back(voter: Voter, peer: str, reply: AppendReply) -> None:
 
 
 def _take_any_term(voter: Voter, peer: str, reply: AppendReply) -> None:
-    """A late reply to an earlier term counts in the present one."""
+    """Count a late reply from an earlier term in the current term."""
     _take_reply(voter, peer, replace(reply, term=max(reply.term, voter.raft.term)))
 
 
@@ -106,7 +106,7 @@ _on_append = guard.on_append
 
 
 def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
-    """A rejection is answered with the entry before the one that did not match."""
+    """Reject an append with the index just before the mismatched entry."""
     if append.term >= voter.raft.term and not guard.has(voter, append.prev_index, append.prev_term):
         if guard.from_leader(voter, peer, append.term):
             guard.heartbeat(voter, peer, append.term, voter.raft.commit)
@@ -116,7 +116,7 @@ def _back_off_by_one(voter: Voter, peer: str, append: AppendEntries) -> None:
 
 
 def _go_where_told(voter: Voter, peer: str, reply: AppendReply) -> None:
-    """The leader follows each rejection, those that others under way have caused too."""
+    """Rewind on every rejection, including those caused by other appends in flight."""
     raft = voter.raft
     if reply.success or reply.term != raft.term or raft.role != LEADER or peer not in raft.match_index:
         _take_reply(voter, peer, reply)
@@ -131,7 +131,7 @@ _on_offer = guard.on_offer
 
 
 def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
-    """The commit index follows the snapshot before it is there, over whatever entries are."""
+    """Advance the commit index to an offered snapshot before it is installed, regardless of the local entries."""
     if offer.term >= voter.raft.term:
         guard.heartbeat(voter, peer, offer.term, min(offer.index, voter.journal.last_index))
     _on_offer(voter, peer, offer)
@@ -141,7 +141,7 @@ def _commit_on_offer(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 
 
 def _install_always(voter: Voter, file: SnapshotFile, head: Header, machine: StateMachine) -> None:
-    """Whatever was fetched takes the place of the whole log."""
+    """Replace the whole log with any fetched snapshot."""
     voter.snapshots.adopt(file)
     voter.fetch.drop()
     voter.journal.reset(file.index, file.term)
@@ -161,7 +161,7 @@ def _offer_always(voter: Voter, peer: str, offer: OfferSnapshot) -> None:
 
 
 def _emit_now(voter: Voter, peer: str, message: Message) -> None:
-    """Acks and votes leave before what they show is on disk."""
+    """Send acknowledgements and votes before the corresponding state is durable."""
     voter.links.send(peer, message)
 
 
@@ -169,7 +169,7 @@ def _emit_now(voter: Voter, peer: str, message: Message) -> None:
 
 
 def _begin_at_once(voter: Voter, now: float) -> bool:
-    """Whoever's deadline has passed starts an election."""
+    """Start an election on timeout without a pre-vote."""
     if voter.raft.role == LEADER or voter.raft.deadline >= now:
         return False
     voter.election.leader_missed = True
@@ -180,7 +180,7 @@ def _begin_at_once(voter: Voter, now: float) -> bool:
 
 
 def _tick_whenever(self: VoterSyncObj, *, election: bool) -> None:
-    """The library begins an election when its deadline has passed by the time that it looks."""
+    """Let pysyncobj start an election whenever its own clock reading is past the deadline."""
     self._onTick(0.0)
 
 
@@ -188,19 +188,19 @@ def _tick_whenever(self: VoterSyncObj, *, election: bool) -> None:
 
 
 def _never_mind(self: Proposals, peer: str) -> None:
-    """What was forwarded over a connection that broke is forgotten, and so is whoever waits for it."""
+    """Never complete proposals that were forwarded over a broken connection."""
     self._forwarded = {n: (leader, p) for n, (leader, p) in self._forwarded.items() if leader != peer}
 
 
 def _no_deadline(self: Proposals, now: float) -> None:
-    """Nothing that was proposed ever ends without its answer."""
+    """Never time out a proposal."""
 
 
 # G14
 
 
 def _believe_the_name(self: Membership, own: VoterInfo | None) -> bool:
-    """Whoever has the name is the voter, whatever it holds."""
+    """Accept any node with a voter's name, regardless of its log."""
     return own is not None
 
 
@@ -213,12 +213,12 @@ _judge = Membership._judge
 
 
 def _any_number_at_once(voter: Voter, what: str) -> ReplicaError | None:
-    """A leader carries out whatever it is told."""
+    """Accept every membership change without checks."""
     return None if voter.raft.role == LEADER else NoLeader(f"{what} is for the leader")
 
 
 def _at_any_time(voter: Voter, voters: tuple[VoterInfo, ...], now: float) -> None:
-    """A list is appended whatever became of the last one."""
+    """Append a voter list without waiting for the previous change."""
 
 
 _opened = Membership.__init__
@@ -232,7 +232,7 @@ def _open_with_what_is_applied(
     log_id: str,
     base: Configuration,
 ) -> None:
-    """A list of voters in the log is forgotten at a restart, until it is applied."""
+    """Ignore an unapplied voter list in the log after a restart."""
     _opened(self, node_id, bootstrap, journal, log_id, base)
     self._configurations.truncated(journal.getRaftCommitIndex() + 1)
 
@@ -241,7 +241,7 @@ def _open_with_what_is_applied(
 
 
 def _transfer_at_once(voter: Voter, now: float) -> None:
-    """Proposals go on, and leadership moves only if the target has the last entry at this very moment."""
+    """Keep accepting proposals, and transfer leadership only if the target already has the last entry."""
     voter.proposals.held = False
     if voter.raft.role != LEADER:
         return
@@ -299,8 +299,8 @@ SWITCHES: dict[str, Switch] = {
     "G15": Switch("a transfer does not hold proposals", [(leadership_transfer, "advance", _transfer_at_once)]),
 }
 
-#: corrections against what no check of a run shows, mostly since it cannot happen where the others hold: the tests
-#: that show each with the messages that break the library
+#: Corrections whose absence no run can detect, mostly because other corrections mask it. Each maps to the test that
+#: sends the messages that break pysyncobj.
 BY_MESSAGES: dict[str, tuple[str, str]] = {
     "G8": (
         "what is committed may be truncated",

@@ -45,12 +45,12 @@ def test_a_seed_that_once_broke_does_not_again():
 def test_one_seed_tells_one_story():
     first, second = (simulate("--seed", "1", "--seconds", "9", "--trace") for _ in range(2))
     assert first.stdout.splitlines()[:-1] == second.stdout.splitlines()[:-1] != []
-    # The last line has the CPU time in it; everything it counts is the same.
+    # The last line includes the CPU time, which varies. All of its counts must be equal.
     (one, other) = (run.stdout.splitlines()[-1].split("; ") for run in (first, second))
     assert one[2:] == other[2:] != []
 
 
-# A run of two seconds shows each of these; `make simulate-proof` takes all corrections.
+# A two-second run detects each of these disabled corrections. `make simulate-proof` covers all corrections.
 @pytest.mark.parametrize("correction", ["G7", pytest.param("G3", marks=LONG), pytest.param("G14-restart", marks=LONG)])
 def test_a_correction_that_is_switched_off_is_missed(correction):
     ran = simulate("--proof", "--disable", correction, "--seeds", "3")

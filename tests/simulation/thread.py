@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class VirtualThread:
-    """Calls wait for the voter's next turn; they are lost with the life in which they were made."""
+    """Queues calls for the voter's next turn. Queued calls are lost if the voter crashes."""
 
     overloaded = False
 

@@ -1,4 +1,4 @@
-"""One simulated machine with a voter: it drives the real `Voter` in turns, with a disk that takes its time."""
+"""A simulated machine that drives the real `Voter` in turns, using a disk with write latency."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from tests.simulation.voter_http import VoterHttp
 from tests.simulation.world import World
 
 TICK_S = 0.04
-#: how often a turn is held up, where turns are
+#: The probability that a turn is delayed, when delays are enabled.
 HELD_UP = 0.3
 SPACE_CHECK_S = 1.0
 LIMITS = RaftLimits(
@@ -47,7 +47,7 @@ LIMITS = RaftLimits(
 
 @dataclass(slots=True)
 class Life:
-    """What a machine holds from its start to its crash."""
+    """The in-memory state of a machine from startup until it crashes."""
 
     node: Voter
     loop: VirtualLoop
@@ -56,7 +56,7 @@ class Life:
 
 
 class VoterMachine:
-    """A machine that can crash, restart and pause. `watch` is told after each turn."""
+    """A machine that can crash, restart and pause. `watch` is called after each turn."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class VoterMachine:
         watch: Callable[[VoterMachine], None],
         joins: bool = False,
     ) -> None:
-        """`names` are the voters that the cluster begins with; one that joins comes with an empty disk."""
+        """Create a machine. `names` lists the initial voters. A joining voter starts with an empty disk."""
         self.name = name
         self._bootstrap = {} if joins else {n: f"{n}:1" for n in names}
         self._world = world
@@ -77,40 +77,40 @@ class VoterMachine:
         self._servers = servers
         self.directory = directory
         self._watch = watch
-        # Clocks run up to a twentieth apart, and no two show the same time.
+        # Clock rates drift by up to 5 %, and each clock has a different offset.
         self._rate = Random(f"clock {name} {world.seed}").uniform(0.95, 1.05)
-        # Drawn apart: with and without them a seed gives the same run.
+        # Delays use a separate generator so that enabling them does not change a seed's other random choices.
         self._delays = Random(f"delays {name} {world.seed}")
         self.disk = Disk(name)
-        #: what it held before its disk was lost
+        #: The machine's previous disk, if it was lost.
         self.lost: Disk | None = None
         self.node: Voter | None = None
         self._life: Life | None = None
-        #: counts lives, so that what belongs to an earlier one is recognised
+        #: The incarnation number, which identifies events from before a restart.
         self.life = 0
         self.paused = False
-        #: the last index that was compared with the log, and the furthest that was ever applied in this life
+        #: The last index that was compared with the log, and the highest index applied in this incarnation.
         self.seen = 0
         self.furthest = 0
-        #: when it last led, in virtual seconds
+        #: The virtual time at which this voter was last the leader.
         self.led_at = -1.0
         self.role = ""
         self.commit_seen = 0
-        #: the list of voters that it went by when it was last looked at
+        #: The voter list in effect at the last check.
         self.list_seen: Configuration | None = None
-        #: when it last led without a quorum that answers
+        #: The last time at which this voter was the leader without a responsive quorum.
         self.unhealthy_at = 0.0
         self.resumed_at = 0.0
         self._calls: list[Callable[[], None]] = []
         self._busy = False
         self._turn_due = False
-        #: messages came since the last turn began
+        #: Whether messages have arrived since the last turn began.
         self._heard = False
         self._durable: list[Callable[[], None]] = []
         self._working = False
-        #: called when the process ended by itself
+        #: Called when the process exits by itself.
         self.on_end: Callable[[str], None] = lambda sentence: None
-        #: called when it learned that it is no voter any more
+        #: Called when the voter learns that it has been removed.
         self.on_removed: Callable[[], None] = lambda: None
 
     @property
@@ -119,7 +119,7 @@ class VoterMachine:
 
     @property
     def writing(self) -> bool:
-        """Whether a batch is on its way to the disk."""
+        """Return whether a batch is being written to disk."""
         return self._busy
 
     def start(self) -> None:
@@ -151,7 +151,7 @@ class VoterMachine:
         loop.create_task(controllers.run())
         self.seen = self.furthest = self.node.machine.index
         by = self.node.membership.configuration.index
-        # A list in the log below the snapshot went with what the snapshot took the place of.
+        # A voter list below the snapshot index was discarded with the entries that the snapshot replaced.
         if self.node.machine.index < (self.disk.list_at or 0) > by:
             world.fail(
                 f"{self.name} starts with the list of voters of entry {by}, its log has one at {self.disk.list_at}"
@@ -159,7 +159,7 @@ class VoterMachine:
         try:
             self.node.begin()
         except Removed:
-            # It crashed between learning that and leaving.
+            # The voter crashed after learning of its removal but before leaving.
             self._leave()
             return
         except DiskFailed as error:
@@ -170,7 +170,7 @@ class VoterMachine:
         self._check_space(self.life)
 
     def crash(self) -> None:
-        """Lose everything that was not synced; a batch on its way may or may not have made it."""
+        """Discard all unsynced state. A batch that is being written may or may not survive."""
         node = self.node
         assert node is not None
         if self._busy and not self.disk.full and self._world.chance(0.5):
@@ -180,23 +180,23 @@ class VoterMachine:
         self._end()
 
     def end(self) -> None:
-        """Forget what it was about to do."""
+        """Discard the machine's pending work."""
         if self._life is not None:
             self._life.server.reset()
             self._life.loop.kill()
 
     def wipe(self) -> None:
-        """While it is down, an empty disk takes the place of its disk."""
+        """Replace the disk of the stopped machine with an empty disk."""
         self.lost, self.disk = self.disk, Disk(self.name)
         self.disk.committed = self.lost.committed
         shutil.rmtree(self.directory)
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether an entry is on its disk, or was until that was lost: a lost log never counts again."""
+        """Return whether an entry is on the disk or was on the lost disk. A lost log never votes again."""
         return self.disk.holds(index, term) or (self.lost is not None and self.lost.holds(index, term))
 
     def welcomed(self, hello: Hello, answer: Welcome) -> bool:
-        """Take a peer's answer; returns whether both go on."""
+        """Process a peer's handshake response and return whether the connection can proceed."""
         assert self.node is not None
         try:
             self.node.membership.answered(hello, answer)
@@ -224,7 +224,7 @@ class VoterMachine:
                 self._world.fail(f"{self.name}: the controller {report.name} failed: {report.last_error}")
 
     def _tear(self) -> None:
-        """What another thread was writing is there in part."""
+        """Leave behind a partial copy of the file that another thread was writing."""
         for draft in (*self.directory.glob("*.tmp"), *self.directory.glob("*.part")):
             with draft.open("r+b") as out:
                 out.truncate(draft.stat().st_size // 2)
@@ -232,13 +232,13 @@ class VoterMachine:
     def serve(self) -> Serve | None:
         return self._life.server.serve if self._life is not None else None
 
-    # The node's links and the network's door
+    # Connections and incoming messages
 
     def send(self, peer: str, message: Message) -> None:
         self._network.send(self.name, peer, message)
 
     def reach(self, addresses: Mapping[str, str]) -> None:
-        """Whoever may greet whom is tried by the cluster."""
+        """Do nothing, because the simulated cluster establishes the connections."""
 
     def deliver(self, peer: str, message: Raft) -> None:
         if self.node is not None:
@@ -247,7 +247,7 @@ class VoterMachine:
             self.wake()
 
     def call(self, action: Callable[[Voter], None]) -> None:
-        """Run `action` at the start of the next turn, as calls of other threads are."""
+        """Run `action` at the start of the next turn, like a call from another thread."""
         life = self.life
 
         def run() -> None:
@@ -295,18 +295,18 @@ class VoterMachine:
         if self._life is not None:
             self._life.loop.resume()
         if self.role == "leader":
-            # It believes so until its next turn.
+            # The voter considers itself the leader until its next turn.
             self.led_at = self._world.now
         self.wake()
 
     def enter(self) -> None:
-        """What runs next runs on this machine."""
+        """Make this machine the context for the code that runs next."""
         environment.clock = self._library_clock()
         if self._life is not None:
             self._life.loop.enter()
 
     def _library_clock(self) -> Callable[[], float]:
-        """What the library sees in a turn: on a busy machine it reads the clock later than whoever called it."""
+        """Return pysyncobj's clock for this turn. On a busy machine, it reads a later time than its caller did."""
         clock, most_s = self.clock, self._world.held_up_s
         if not most_s or self._delays.random() > HELD_UP:
             return clock
@@ -332,7 +332,7 @@ class VoterMachine:
             self._leave()
             return
         if committed:
-            # A leader may commit and apply what it was told, before its next write.
+            # A leader may commit and apply acknowledged entries before its next write.
             self._watch(self)
         if dirty or self.node.batch_waiting:
             self._busy = True
@@ -387,7 +387,7 @@ class VoterMachine:
 
 
 def handshake(world: World, network: Network, a: VoterMachine, b: VoterMachine) -> None:
-    """Greet, record, and connect both once each side's record is durable."""
+    """Exchange handshakes and connect two voters once each has durably recorded the other."""
     lives = (a.life, b.life)
 
     def same() -> bool:

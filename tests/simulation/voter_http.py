@@ -1,4 +1,4 @@
-"""The HTTP doors of one simulated voter: the feed, proposals and heartbeats."""
+"""The HTTP endpoints of a simulated voter: the feed, proposals and heartbeats."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ from tests.simulation.pipe import Pipe
 
 _commands = msgspec.msgpack.Decoder(list[bytes]).decode
 _beat = msgspec.msgpack.Decoder(Beat).decode
-#: entries of so long leave for the followers as one message, be there one follower or more
+#: The feed batches the entries of this interval into one message, regardless of the number of followers.
 MOMENT_S = 0.12
 
 
 class VoterHttp:
-    """What a voter's process answers over HTTP while it lives."""
+    """The HTTP server of a running voter process."""
 
     def __init__(self, loop: VirtualLoop, clock: Clock, replica: RaftReplica) -> None:
         loop.enter()
         self._loop = loop
-        #: requests that wait for their answer
+        #: Requests that are waiting for a response.
         self._open: dict[int, Callable[[Answer | None], None]] = {}
-        #: answers that go on
+        #: Open streaming responses.
         self._streams: dict[int, Pipe] = {}
         self._requests = 0
         self._replica = replica
@@ -64,7 +64,7 @@ class VoterHttp:
         self._loop.create_task(respond())
 
     def reset(self) -> None:
-        """The process ended: its connections break."""
+        """Break all connections, as a process exit does."""
         waiting, self._open = self._open, {}
         for reply in waiting.values():
             reply(None)

@@ -1,4 +1,4 @@
-"""Virtual time, and a history of what happened in it."""
+"""Virtual time and the event history of a run."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import heapq
 import random
 from collections.abc import Callable
 
-#: where virtual time begins; histories count from it
+#: The initial virtual time. Times in the history are relative to it.
 BEGAN_AT = 1000.0
 
 
-class Broken(AssertionError):  # noqa: N818 - names what happened to the run
+class Broken(AssertionError):  # noqa: N818 - describes the run
     """An invariant does not hold."""
 
 
 class World:
-    """A clock that only events move. Equal seeds give equal runs."""
+    """A clock that advances only with events. The same seed always gives the same run."""
 
     def __init__(self, seed: int, trace: bool = False, *, held_up_s: float = 0.0) -> None:
         self.seed = seed
@@ -47,7 +47,7 @@ class World:
         self.now = max(self.now, end)
 
     def fail(self, sentence: str) -> None:
-        """End the run from inside a task, whose exceptions go to whoever awaits it."""
+        """Fail the run from inside a task, where an exception would reach only the code that awaits the task."""
         self._broken = self._broken or Broken(sentence)
 
     def log(self, text: str) -> None:

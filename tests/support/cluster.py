@@ -31,15 +31,15 @@ from tests.support.preloaded import Preloaded
 
 T = TypeVar("T")
 WORKLOAD = Path(__file__).with_name("workload.py")
-#: reading the bundle of authorities takes longer than a request
+#: An empty context, because loading the CA bundle takes longer than a request.
 _NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-#: a slow or busy machine may stretch every wait
+#: A multiplier for all timeouts, for slow or busy machines.
 PATIENCE = float(os.environ.get("RINGRIFT_TEST_PATIENCE", "1"))
 _HOLDERS: list[socket.socket] = []
 
 
 def eventually(look: Callable[[], T | None], what: str, timeout_s: float = 30.0) -> T:
-    """The first truthy value of `look`; fails with `what` was waited for."""
+    """Poll `look` and return its first truthy value. On timeout, fail with the description `what`."""
     began = time.monotonic()
     last: object = None
     while (waited := time.monotonic() - began) < timeout_s * PATIENCE:
@@ -50,15 +50,15 @@ def eventually(look: Callable[[], T | None], what: str, timeout_s: float = 30.0)
         else:
             if last:
                 return last  # type: ignore[return-value]
-        # A look costs some milliseconds of what it waits for, so that long waits look less often.
+        # Each poll takes CPU time from the nodes, so long waits poll less often.
         time.sleep(min(0.05 + waited / 20, 0.25))
     raise AssertionError(f"waited {timeout_s:g} s for {what}; last seen: {last!r}")
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that the kernel gives to nobody else while this process lives.
+    """Reserve ports for the lifetime of this process.
 
-    A socket that does not listen holds each of them, and lets a server listen there.
+    Each port is held by a socket that does not listen, so a server can still listen on it.
     """
     found = []
     for _ in range(count):
@@ -71,13 +71,13 @@ def free_ports(count: int) -> list[int]:
 
 
 def free_block(count: int) -> int:
-    """The first of so many ports in a row, held like those of `free_ports`."""
+    """Reserve `count` consecutive ports like `free_ports`, and return the first."""
     while True:
         first = free_ports(1)[0] + 1
         held: list[socket.socket] = []
         try:
             for port in range(first, min(first + count, 65_536)):
-                # Only without the option does a port that another process holds count as taken.
+                # Binding detects a port that another process has reserved only if the reuse option is off.
                 held.append(socket.socket())
                 held[-1].bind(("127.0.0.1", port))
         except OSError:
@@ -93,7 +93,7 @@ def free_block(count: int) -> int:
 
 @dataclass
 class NodeProcess:
-    """One node, started, killed and started again on the same data."""
+    """A node process that can be killed and restarted with the same data directory."""
 
     name: str
     cluster: str
@@ -104,15 +104,15 @@ class NodeProcess:
     flags: tuple[str, ...] = ()
     process: subprocess.Popen[bytes] | Preloaded | None = None
     host: str = "127.0.0.1"
-    #: a command that starts the node's, such as one that moves it into a network namespace
+    #: A command prefix for the node, for example to enter a network namespace.
     launcher: tuple[str, ...] = ()
     environment: Mapping[str, str] = field(default_factory=dict)
-    #: start it as a copy of a process that has imported everything; /proc has the command and environment of that one
+    #: Fork the node from a preloaded process. /proc then shows that process's command line and environment.
     preloaded: bool = True
-    #: where what it prints goes; None: into its data directory
+    #: The file for the node's output. None puts the file in the data directory.
     log_file: Path | None = None
     token: str = ""
-    #: what its certificate is checked with; None: it speaks plain HTTP
+    #: The context that verifies the node's certificate. None means plain HTTP.
     trust: ssl.SSLContext | None = None
 
     @property
@@ -160,7 +160,7 @@ class NodeProcess:
             )
 
     def kill(self) -> None:
-        """SIGKILL of the node process alone: its jobs live on under their shims."""
+        """Send SIGKILL to the node process only. Its jobs keep running under their shims."""
         assert self.process is not None
         self.process.kill()
         self.process.wait()
@@ -189,7 +189,7 @@ class NodeProcess:
 
 @dataclass
 class TestCluster:
-    """Voters and followers in one folder; everything started here is ended here."""
+    """Voters and followers in one directory. The cluster stops every process that it starts."""
 
     __test__ = False
 
@@ -197,12 +197,12 @@ class TestCluster:
     voters: int = 3
     followers: int = 1
     cpu_slots: int = 2
-    #: every node's auth token, when there is to be one
+    #: The authentication token of all nodes, if any.
     token: str = ""
     nodes: dict[str, NodeProcess] = field(default_factory=dict)
 
     def lay_out(self) -> None:
-        """Decide which nodes there are and where; nothing runs yet."""
+        """Assign the nodes' names, directories and ports without starting them."""
         ports = free_ports(2 * self.voters + self.followers)
         names = [f"v{n + 1}" for n in range(self.voters)]
         http = dict(zip(names, ports[: self.voters], strict=True))
@@ -251,7 +251,7 @@ class TestCluster:
         _end_jobs(tuple(str(path) for path in self.folder.glob("*/jobs/*/")))
 
     def leader(self, besides: str = "", timeout_s: float = 60.0) -> NodeProcess:
-        """The node that leads, as it says itself."""
+        """Return the node that reports itself as the leader."""
 
         def look() -> NodeProcess | None:
             for node in self.nodes.values():
@@ -269,9 +269,9 @@ class TestCluster:
         return [n for n in self.nodes.values() if n.alive]
 
     def same_digest(self, timeout_s: float = 30.0) -> dict[int, str]:
-        """Wait until all living nodes have shown one digest at one index; returns it by index.
+        """Wait until all running nodes have reported the same digest at a common index, and return digests by index.
 
-        The log of an idle cluster goes on, so what each node showed at each index is collected.
+        The log grows even in an idle cluster, so each node's digests are collected over time.
         """
         shown: dict[int, dict[str, str]] = {}
 
@@ -287,7 +287,7 @@ class TestCluster:
         return eventually(look, "all nodes to show the same digest", timeout_s)
 
     def seed(self) -> None:
-        """Short times and the stand-in workload as template `stand-in`."""
+        """Configure short timeouts and register the stand-in workload as the template `stand-in`."""
         timing = st.Timing(
             heartbeat_ms=1_000,
             suspect_after_ms=4_000,

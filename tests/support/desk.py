@@ -1,4 +1,4 @@
-"""A voter without Raft, its feed, and followers that only read what they are sent."""
+"""A voter without Raft, its feed, and followers that only read the stream."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ZERO = "00" * 32
 
 
 class Words:
-    """The messages of one stream, read one at a time and only when asked for."""
+    """The messages of one stream, read on demand."""
 
     def __init__(self, chunks: AsyncIterator[bytes], pipe: Pipe) -> None:
         self._chunks = chunks
@@ -37,20 +37,20 @@ class Words:
         return self._ready.pop(0)
 
     async def until(self, holds: Callable[[StreamBatch], bool]) -> StreamBatch:
-        """The next message of that kind."""
+        """Return the next message that satisfies the predicate."""
         while not holds(batch := await self.next()):
             pass
         return batch
 
     async def entries(self, count: int) -> list[int]:
-        """The indexes of the next entries."""
+        """Return the indexes of the next `count` entries."""
         found: list[int] = []
         while len(found) < count:
             found += [frame.index for frame in (await self.next()).frames]
         return found
 
     async def rest(self) -> list[StreamBatch]:
-        """Everything until the voter ends it."""
+        """Return all remaining messages until the voter closes the stream."""
         found = []
         while True:
             try:
@@ -60,12 +60,12 @@ class Words:
 
 
 class Desk:
-    """A voter, its router, and those who ask."""
+    """A voter, its feed router, and helpers that send feed requests."""
 
     def __init__(self, directory: Path, **options: Any) -> None:
         self.voter = Voter("a", directory, keep=options.pop("keep", 1000))
         self.router = FeedApp(self.voter, **options)
-        #: whether the token of those who ask is good
+        #: Whether the clients' token is valid.
         self.good = True
         self._app = Streaming(self._admitting)
         self.http = httpx.AsyncClient(transport=self._app, base_url="http://a")
@@ -86,7 +86,7 @@ class Desk:
         return await self.http.get("/feed/entries", params={"after": after, "chain": chain, **more})
 
     async def message(self, after: int = 0, chain: str = ZERO) -> StreamBatch:
-        """The one message of a stream of no length."""
+        """Request a stream of zero duration and return its only message."""
         response = await self.ask(after, chain)
         assert response.status_code == 200, response.text
         (batch,) = protocol.MessageDecoder().take(response.content)

@@ -13,7 +13,7 @@ import pytest
 
 @contextlib.contextmanager
 def small_disk(folder: Path, mebibytes: int) -> Iterator[Path]:
-    """A file system of its own at `folder`. Skips the test where none can be mounted."""
+    """Mount a small file system at `folder`. Skip the test if mounting is not possible."""
     folder.mkdir(parents=True, exist_ok=True)
     mounted = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", f"size={mebibytes}m", "test", str(folder)], capture_output=True, check=False
@@ -31,7 +31,7 @@ def make_read_only(folder: Path, *, read_only: bool = True) -> None:
 
 
 def fill(path: Path, left: int = 0) -> None:
-    """Fill the disk, whatever a node writes or removes meanwhile, until so many bytes are left."""
+    """Fill the disk until `left` bytes remain, even if a node writes or deletes files concurrently."""
     chunk = bytes(1 << 20)
     with path.open("wb", buffering=0) as out:
         while shutil.disk_usage(path.parent).free > left:

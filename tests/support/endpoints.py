@@ -1,4 +1,4 @@
-"""The documented routes of the API, as tests go through them."""
+"""The documented API routes, for tests that iterate over them."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ class Endpoint:
 
     @property
     def template(self) -> str:
-        """The path as the OpenAPI document has it."""
+        """The path template in the OpenAPI document."""
         return self.route.path_format
 
     @property
     def scope(self) -> Scope | None:
-        """What a token must be good for; None: none is asked for."""
+        """The required token scope, or None if no token is required."""
         return self.route.scope
 
     @property
@@ -51,17 +51,17 @@ class Endpoint:
 
     @property
     def example(self) -> Any:
-        """The example of the body, as plain data."""
+        """The example request body, as plain data."""
         return openapi.body_example(self.route)
 
     @property
     def shown(self) -> dict[int, dict[str, Any]]:
-        """Media types of the answer by its status, each as it is documented; without problems."""
+        """The documented media types of the response by status code, excluding error responses."""
         return openapi.answers(self.route)
 
     @property
     def answer(self) -> Any:
-        """The example of the answer, as plain data."""
+        """The example response, as plain data."""
         return next(iter(self.shown.values()))[openapi.JSON]["example"]
 
 

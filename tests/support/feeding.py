@@ -1,4 +1,4 @@
-"""Voters without Raft and a network without sockets, for followers: applications by host, any of them down."""
+"""Voters without Raft and an in-memory network, for testing followers. Any host can be taken down."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class File:
 
 
 class Voter(MemoryReplica):
-    """Applies at once, keeps a window, writes snapshots. Several may share one log: `follow` repeats it."""
+    """A voter that applies entries at once, keeps a feed window and writes snapshots. `follow` shares a log."""
 
     def __init__(self, node_id: str, directory: Path, *, keep: int = 1000) -> None:
         super().__init__(node_id)
@@ -43,7 +43,7 @@ class Voter(MemoryReplica):
         self.snapshots = 0
         self.beats: list[Beat] = []
         self.followers: list[Voter] = []
-        #: raft indexes without an entry of ours, as no-ops leave them
+        #: The number of Raft indexes without an application entry, as left by no-ops.
         self.gap = 0
 
     def commit(self, commands: Sequence[bytes]) -> Proposed:
@@ -58,7 +58,7 @@ class Voter(MemoryReplica):
         return Proposed(index, self.says.term, results)
 
     def pass_time(self, seconds: int) -> None:
-        """Have the cluster clock go on, with an entry a second."""
+        """Advance the cluster clock, with one entry per second."""
         for _ in range(seconds):
             self._elapsed_ms += 1000
             self.commit([])
@@ -100,22 +100,22 @@ class Voter(MemoryReplica):
 
 
 class Network(httpx.AsyncBaseTransport):
-    """Applications by host name. A host in `down` refuses; `cut` breaks its answers after some bytes."""
+    """Routes requests to applications by host. Hosts in `down` refuse connections; `cut` truncates responses."""
 
     def __init__(self) -> None:
         self.apps: dict[str, Streaming] = {}
         self.down: set[str] = set()
-        #: hosts whose answers are lost: the request arrives, the answer does not
+        #: Hosts that receive requests but whose responses are lost.
         self.deaf: set[str] = set()
         self.cut: dict[str, int] = {}
         self.requests: list[httpx.Request] = []
-        #: hosts that never answer until the event is set
+        #: Hosts that do not respond until their event is set.
         self.held: dict[str, asyncio.Event] = {}
         #: the feed's streams, which end when their host goes down
         self._streams: dict[str, list[Pipe]] = {}
 
     def take_down(self, *hosts: str) -> None:
-        """They are gone, and what they were sending breaks off."""
+        """Take the hosts down and interrupt their open streams."""
         self.down.update(hosts)
         for host in hosts:
             for pipe in self._streams.pop(host, []):
@@ -156,7 +156,7 @@ class _Cut(httpx.AsyncByteStream):
 
 
 class Lazily:
-    """An application that is made when it is first asked: making one takes a while."""
+    """An application that is created on its first request, because creation is slow."""
 
     def __init__(self, make: Callable[[], Any]) -> None:
         self._make = make
@@ -169,7 +169,7 @@ class Lazily:
 
 
 def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = None) -> Services:
-    """What a node would give its HTTP face."""
+    """Build the services that a node passes to its HTTP application."""
     return Services(
         replica=replica,
         heartbeats=replica,
@@ -184,7 +184,7 @@ def services_of(replica: Voter, urls: dict[str, str], *, token: str | None = Non
 
 
 class Cluster:
-    """Three voters of one log behind a network; `a` commits."""
+    """Three voters that share one log on an in-memory network. Voter `a` is the leader."""
 
     def __init__(self, directory: Path, *, keep: int = 1000, token: str | None = None) -> None:
         self.net = Network()

@@ -1,4 +1,4 @@
-"""A whole cluster without processes: the real machine, the real policies, and executors that only pretend."""
+"""An in-process cluster with the real state machine and controllers, and simulated executors."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ POLICIES: Sequence[Callable[[State], list[Command]]] = (
 
 
 class Fleet:
-    """`peers` nodes of `slots` slots each; `score` says what share a candidate takes from its champion."""
+    """`peers` nodes with `slots` slots each. `score` gives a candidate's score against its champion."""
 
     def __init__(
         self,
@@ -89,7 +89,7 @@ class Fleet:
         self.apply(JoinPeer(name, 1, f"boot-{name}", "follower", f"http://{name}", facts))
 
     def decide(self, step_ms: int = 100) -> int:
-        """One look of every policy; returns how many commands they gave."""
+        """Run every controller once and return the number of commands that they produced."""
         given = 0
         for policy in self.policies if not self.state.cluster.paused else ():
             commands = policy(self.state)
@@ -108,7 +108,7 @@ class Fleet:
         return [self.state.jobs[j] for name in self.names for j in self.state.index.live_jobs_of(name)]
 
     def finish(self, job: Job) -> list[Result]:
-        """Start a job and complete it with the result its kind should have."""
+        """Start a job and complete it with a result that suits its work type."""
         return self.apply(ReportJob(job.job, job.fence, "running"), self.result(job))
 
     def result(self, job: Job) -> CompleteJob:
@@ -156,7 +156,7 @@ class Fleet:
         return CompleteJob(job.job, job.fence, counts={"games": groups * size, "groups": groups}, match=match)
 
     def turn(self) -> None:
-        """Let the policies decide, then every executor finish what it holds."""
+        """Run the controllers, then finish all assigned jobs."""
         self.decide()
         for job in self.live():
             if job.actual in ("pending", "starting", "running"):

@@ -1,4 +1,4 @@
-"""A real follower on voters without Raft, and ways to wait for it."""
+"""A real follower connected to voters without Raft, and helpers that wait for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The state of a cluster that has run for weeks, of any size: rows made directly, since commands would take minutes."""
+"""The state of a long-running cluster of any size. Rows are built directly, because commands would take minutes."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ HARNESS = "policy-only"
 
 
 class Size(Struct, frozen=True):
-    """How much there is of everything."""
+    """The size parameters of a generated cluster state."""
 
     nodes: int = 50
     gpus: int = 4
@@ -50,13 +50,13 @@ class Size(Struct, frozen=True):
     models: int = 500
     matches: int = 10_000
     waiting: int = 20_000
-    #: the share of the GPUs that have a job
+    #: The fraction of GPUs that run a job.
     busy: float = 0.5
-    #: files of games in each config
+    #: The number of game files per config.
     files: int = 100
 
     def times(self, factor: int) -> Size:
-        """Ten times all of it, say; each node and each config as large as before."""
+        """Scale the cluster by `factor`, keeping the size of each node and each config."""
         return replace(
             self,
             nodes=factor * self.nodes,
@@ -68,7 +68,7 @@ class Size(Struct, frozen=True):
 
 
 def grown(size: Size) -> StateMachine:
-    """A state machine with so many rows."""
+    """Build a state machine of the given size."""
     machine = StateMachine()
     machine.state.load(_Rows(size, _settled(size)).tables())
     return machine
@@ -82,12 +82,12 @@ def aged(size: Size) -> StateMachine:
 
 
 def names(size: Size) -> list[str]:
-    """The keys of the configs."""
+    """Return the config keys."""
     return [f"board{n}_2p" for n in range(size.configs)]
 
 
 def _settled(size: Size) -> State:
-    """A state with the settings of a fleet, and as many configs, all alike."""
+    """Build a state with typical fleet settings and the requested number of identical configs."""
     machine = StateMachine()
     limits = ChangeSetting("limits", settings_codec.encode(st.Limits(pending_per_class=10**9, peers=10**6)))
     profile = [decode_command(one) for one in settings_profiles.commands(settings_profiles.Profile.FLEET)]
@@ -107,7 +107,7 @@ class _Rows:
         self.state = state
         self.seq = 0
         self.made: dict[str, list[Row]] = defaultdict(list)
-        #: by config, its models, oldest first
+        #: The models of each config, oldest first.
         self.shelves: dict[str, list[str]] = {}
 
     def tables(self) -> dict[str, list[Row]]:
@@ -136,7 +136,7 @@ class _Rows:
             self._add("peers", Peer(f"node-{n}", 1, "b", "follower", where, facts, PeerStatus.ALIVE, 0, NOW_MS))
 
     def _models(self, number: int, key: str) -> None:
-        """Every fourth model became champion; the last one waits for its test."""
+        """Add a config's models. Every fourth model was promoted, and the last model awaits evaluation."""
         count = len(range(number, self.size.models, self.size.configs))
         shelf = self.shelves[key] = [digest_of(f"{key} {n}") for n in range(count)]
         promoted = [n for n in range(count - 1) if n % 4 == 0]
@@ -182,7 +182,7 @@ class _Rows:
         return evidence
 
     def _matches(self) -> None:
-        """As many matches in each config, between all pairs of its models and two baselines in turn."""
+        """Add the same number of matches to each config, cycling through all pairs of its models and two baselines."""
         sums: dict[str, PairStanding] = {}
         for number, key in enumerate(self.keys):
             pairs = cycle(self._pairs([f"{digest}@{HARNESS}" for digest in self.shelves[key]]))
@@ -204,7 +204,7 @@ class _Rows:
         return shelf[(max(len(shelf) - 2, 0)) // 4 * 4]
 
     def _waiting(self) -> None:
-        """Selfplay, and one evaluation among twenty items."""
+        """Add queued items: one in twenty is an evaluation, and the rest are selfplay."""
         for n in range(self.size.waiting):
             key = self.keys[n % self.size.configs]
             model = (Input("model", self._champion(key)),)

@@ -86,7 +86,7 @@ CONFIGS = ("connect4_2p", "hex8_3p")
 MODELS = tuple(f"model{n}" for n in range(24))
 STAGE = Stage(template="run")
 QUICK = GameConfig(STAGE, Selfplay(STAGE, job_ms=9_000), Training(STAGE), Gate(STAGE, floor_games=2, cap_games=2))
-#: parameters of every other item, which leaves its games to the machine
+#: Parameters for alternating items. Every second item lets the state machine choose its number of games.
 AUTO: tuple[dict[str, str], ...] = ({}, {"games": speeds.AUTO})
 SHORT = st.Timing(
     heartbeat_ms=2_000,
@@ -103,7 +103,9 @@ SHORT = st.Timing(
 
 
 def history(seed: int, entries: int, level: int = SUPPORTED_FEATURE_LEVEL) -> Log:
-    """A log of a feature level with a few commands an entry: mostly sensible ones, some late, stale or impossible."""
+    """Generate a log at a feature level, with a few commands per entry. Most are valid; some are late, stale or
+    invalid.
+    """
     rng, door = random.Random(seed), random.Random(~seed)
     machine = StateMachine()
     log: Log = []
@@ -143,7 +145,7 @@ def _opening(level: int) -> list[Command]:
             st.Limits(events=200, pending_per_class=20, failures_before_hold=15, flaps_before_hold=4),
         ),
         template(),
-        # Below that level nothing is learnt of a config, and the recorded logs have none.
+        # Lower feature levels do not learn a config's speed, and their golden logs do not contain this setting.
         *(setting(f"config/{key}", QUICK) for key in CONFIGS if level >= speeds.LEVEL),
     ]
 
@@ -357,14 +359,14 @@ def _gpus(rng: random.Random) -> Iterator[Command]:
 
 
 def _chained(state: State, rng: random.Random) -> Iterator[Command]:
-    # Of an item that has ended, it takes the files at once.
+    # If the producing item has already finished, the files are used immediately.
     maker = rng.choice([w for w, row in state.work.items() if row.spec.work_type == "selfplay"] or ["item0"])
     name = f"chained{rng.randrange(90)}"
     yield AddWork2(name, "export", CONFIGS[0], template="run", depends_on=(maker,), takes=(Take("games", maker),))
 
 
 def _second_thoughts(state: State, rng: random.Random) -> Iterator[Command]:
-    """About tests that ended undecided, and about candidates."""
+    """Generate commands that act on inconclusive evaluations and on candidates."""
     if state.gauntlets:
         yield ResumeGauntlet(rng.choice(list(state.gauntlets)), rng.randint(50, 200))
     candidates = queries.candidates(state, CONFIGS[1])
@@ -510,7 +512,7 @@ def _orphans(state: State, rng: random.Random) -> Iterator[Command]:
     )
 
 
-#: makers of the commands and settings of level 2
+#: Generators of the commands and settings of feature level 2.
 _LATER_MAKERS = (_plans, _searches, _chained, _second_thoughts, _machines)
 _LEVEL_4_MAKERS = (
     _checkpoints,
@@ -521,7 +523,7 @@ _LEVEL_4_MAKERS = (
 
 
 def digests(machine: StateMachine) -> dict[str, str | int]:
-    """What two replicas that agree have in common, as text. A table that came after level 1 is left out while empty."""
+    """Return the values that matching replicas share. Tables added after level 1 are omitted while empty."""
     tables = {name: rows for name, rows in machine.state.tables.items() if rows or name not in TABLE_LEVELS}
     dumped = json.dumps({name: queries.dump(machine.state, name)[name] for name in tables}, sort_keys=True).encode()
     order = json.dumps({name: list(rows) for name, rows in tables.items()}).encode()
@@ -535,7 +537,7 @@ def digests(machine: StateMachine) -> dict[str, str | int]:
 
 
 def replay(log: Log, detour_at: int = 0) -> StateMachine:
-    """Apply a log; at one index go on from a snapshot file instead."""
+    """Apply a log, saving and restoring a snapshot at index `detour_at`."""
     machine = StateMachine()
     for index, term, entry in log:
         machine.apply(index, term, entry)

@@ -1,9 +1,9 @@
-"""Steps of a node's files in processes that are killed: python -m tests.support.killed ROOT STEP=STRIDE...
+"""Runs storage operations in processes that are killed: python -m tests.support.killed ROOT STEP=STRIDE...
 
-Each step runs in a forked process on a folder of its own, and that process kills itself at its first point, the next
-one at its second, and so on, until one comes to the end of the step. Points are: before each call that opens, renames,
-links, removes or changes the mode of a file below the folder, before each fsync, and before and after each entry of
-the log. A stride of N kills at every Nth point only. Prints the points at which each step was killed.
+Each step runs in a forked process with its own directory. The first process kills itself at the first kill point, the
+next process at the second, and so on until a process completes the step. There is a kill point before each call that
+opens, renames, links, removes or changes the mode of a file in the directory, before each fsync, and before and after
+each log entry. A stride of N uses only every Nth point. The program prints the points at which each step was killed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tests.executors.memory import MemoryCluster, eventually
 from tests.support.stores import EAGER, Node, Site, looked_after
 
 POINTS = frozenset(("open", "os.rename", "os.link", "os.remove", "os.chmod"))
-#: more points than any step has
+#: An upper bound on the number of kill points in a step.
 MOST = 200
 DATA = random.Random(7).randbytes(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
@@ -41,7 +41,7 @@ OTHER = DATA[:-1] + bytes([DATA[-1] ^ 1])
 
 
 class KeptMachine(StateMachine):
-    """The state machine with its log in a file, so that a later process goes on from what an earlier one committed."""
+    """A state machine that persists its log, so that a later process resumes from the committed state."""
 
     def __init__(self, path: Path, reach: Callable[[], None]) -> None:
         super().__init__()
@@ -61,7 +61,7 @@ class KeptMachine(StateMachine):
 
 
 class Scene:
-    """Two nodes and a storage node on one state machine, below a folder; what is there already is taken up."""
+    """Two nodes and a storage node that share a state machine. Existing data in the directory is reused."""
 
     def __init__(self, root: Path, pool: ThreadPoolExecutor, reach: Callable[[], None] = lambda: None) -> None:
         self.fresh = not (root / "log").exists()
@@ -87,7 +87,7 @@ class Scene:
         return row.holders if row is not None else ()
 
     def give(self, *nodes: Node) -> None:
-        """Let nodes have the file, and say so."""
+        """Store the file on the given nodes and register them as holders."""
         for node in nodes:
             node.blobs.add(DATA)
             self.site.cluster.must(RegisterArtifact(DIGEST, len(DATA), "games", "square8_2p", node.name))
@@ -121,7 +121,7 @@ async def pieces(scene: Scene) -> None:
 
 
 async def adopt(scene: Scene) -> None:
-    """What an attempt made is linked into the store and registered."""
+    """Link a job's output into the store and register it."""
     made = scene.site.root / "out"
     made.write_bytes(DATA)
     digest, size = await asyncio.to_thread(scene.a.blobs.adopt, made)
@@ -144,7 +144,7 @@ async def send(scene: Scene) -> None:
     scene.rules('{"collect_ms": 10, "push_after_ms": 0, "scrub_ms": 3600000}')
     async with looked_after(scene.a):
         await eventually(lambda: scene.s.blobs.path(DIGEST) is not None)
-    # Where it was stored before it was said, its holder finds it at the next look at its directory.
+    # If the file was stored but not yet registered, its holder finds it in the next directory scan.
     async with looked_after(scene.s):
         await eventually(lambda: "s" in scene.holders)
 
@@ -163,7 +163,7 @@ def spoiled(scene: Scene) -> None:
 
 
 def bytes_of(path: Path) -> bytes:
-    """What is in a file; nothing while it is not there."""
+    """Return the contents of a file, or empty bytes if it does not exist."""
     try:
         return path.read_bytes()
     except FileNotFoundError:
@@ -175,7 +175,7 @@ async def scrub(scene: Scene) -> None:
     place = scene.b.blobs.location(DIGEST)
     async with looked_after(scene.b):
         await eventually(lambda: bytes_of(place) in (DATA, b""))
-        # A process that came after the copy was taken out finds it missing, and whoever needs it fetches it.
+        # A process that starts after the corrupt copy was removed finds it missing and fetches it on demand.
         await scene.b.fetch(DIGEST)
         await eventually(lambda: "b" in scene.holders)
 
@@ -191,7 +191,7 @@ async def sweep(scene: Scene) -> None:
 
 
 def astray(scene: Scene) -> None:
-    """`b` says that it has the file and has not, `s` has it and does not say so."""
+    """Register `b` as a holder without the file, and store the file on `s` without registering it."""
     scene.give(scene.a)
     scene.site.cluster.must(AddHolder(DIGEST, "b"))
     scene.s.blobs.add(DATA)
@@ -202,7 +202,7 @@ async def compare(scene: Scene) -> None:
         await eventually(lambda: scene.holders == ("a", "s"))
 
 
-#: name: (what is there before, the step)
+#: Step name -> (setup, step).
 STEPS: dict[str, Step] = {
     "upload": (nothing, upload),
     "pieces": (nothing, pieces),
@@ -218,7 +218,7 @@ STEPS: dict[str, Step] = {
 
 
 def perform(name: str, root: Path, arm: Callable[[], None] = lambda: None, reach: Callable[[], None] = lambda: None):  # type: ignore[no-untyped-def]
-    """Run a step to its end on a folder, new or left by a process that was killed."""
+    """Run a step to completion in a new directory or in one left by a killed process."""
     before, step = STEPS[name]
 
     async def go() -> None:
@@ -234,7 +234,7 @@ def perform(name: str, root: Path, arm: Callable[[], None] = lambda: None, reach
 
 
 def die_at(number: int, name: str, root: Path) -> None:
-    """Perform a step and be killed at one of its points."""
+    """Perform a step and kill this process at the given kill point."""
     armed = False
     reached = 0
     below = str(root)
@@ -284,7 +284,7 @@ def killed_in(name: str, root: Path, stride: int) -> list[int]:
 
 
 def whole(blobs: BlobStore) -> dict[str, str]:
-    """Digest of the bytes of each file in a store, by its name."""
+    """Return the digest of each file's contents in a store, by file name."""
     return {d: hashlib.sha256(blobs.location(d).read_bytes()).hexdigest() for d in sorted(blobs.digests())}
 
 

@@ -1,6 +1,6 @@
-"""A fleet whose models have made-up strengths: a run gains 200 ln(1 + 200 x speed x time) Elo over its machine time.
+"""A fleet with synthetic model strengths: a run gains 200 ln(1 + 200 x speed x time) Elo over its machine time.
 
-The speed is exp(-2 d^2) where the learning rate is d decades from the best one, and equal runs spread by 40 Elo.
+The speed is exp(-2 d^2), where d is the distance from the best learning rate in decades. Identical runs vary by 40 Elo.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tests.support.fleet import Fleet
 GAME = "connect4_2p"
 RATE = "training.stage.params.learning_rate"
 NAME = f"{GAME}.rates"
-#: how many turns of two seconds a job takes
+#: The duration of each job type, in two-second turns.
 TURNS = {"selfplay": 4, "training": 2, "evaluation": 1, "initial": 1}
 TURN_MS = 2_000
 GAMES_A_JOB = 384
@@ -49,7 +49,7 @@ class Skill(NamedTuple):
 
 
 class Learners(Fleet):
-    """Four machines that learn one game; `games` is what a run plays in its whole machine time."""
+    """Four machines that train on one game. A run plays `games` games in its total machine time."""
 
     def __init__(self, seed: int, games: int = 100_000, rate: float = BEST_RATE) -> None:
         self.rng = Random(seed)
@@ -74,14 +74,14 @@ class Learners(Fleet):
         return self.state.populations[NAME]
 
     def start(self, members: int, machine_ms: int, text: str = "1e-4..1e-2,log", seed: int = 1) -> None:
-        """Start a population that varies the learning rate and has this machine time in all."""
+        """Start a population that varies the learning rate, with a total budget of `machine_ms`."""
         rates = first_values(varied_setting(RATE, text), members, Random(seed))
         changes = [{RATE: msgspec.json.encode(rate).decode()} for rate in rates]
         specs = (BranchSpec(f"{NAME}-{n}", GAME, "rates", one, shares_games=True) for n, one in enumerate(changes, 1))
         self.must(StartPopulation(tuple(specs), {RATE: text}, machine_ms, seed))
 
     def elo(self, config: str) -> float:
-        """The true strength of the champion of a config."""
+        """Return the true rating of a config's champion."""
         return self.skills[queries.champion(self.state, config)].elo
 
     def turn(self) -> None:
@@ -122,7 +122,7 @@ class Learners(Fleet):
 
 
 def _learning(config: GameConfig, rate: float) -> GameConfig:
-    """Selfplay takes four fifths of the machines, as in a large cluster."""
+    """Give selfplay four fifths of the machines, as in a large cluster."""
     stage = config.training.stage
     training = replace(
         config.training,

@@ -1,4 +1,4 @@
-"""The libraries of these tests for a node that is installed: to install them takes a minute."""
+"""Shares the test environment's libraries with an installed node, because installing them takes a minute."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ringrift_cluster.fleet.libraries import describe_requirements
 
 
 def lend_libraries(node: Path) -> None:
-    """Have the node in a directory use them."""
+    """Make the node installed in this directory use the test environment's libraries."""
     env = node / "env"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", env], check=True)
     (site,) = env.glob("lib/python3*/site-packages")

@@ -1,4 +1,4 @@
-"""Work that is added to a cluster of processes all the time, from a thread of its own."""
+"""Continuously submits work to a multi-process cluster from a background thread."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.cluster import NodeProcess, eventually
 
 
 class Load:
-    """A client that adds items without a pause, few of a kind, under the addresses of the moment."""
+    """A client that continuously adds items, a few per work type, using the nodes' current addresses."""
 
     def __init__(self, addresses: list[str], token: str, ca: Path | None = None) -> None:
         self.addresses = addresses
@@ -48,7 +48,7 @@ class Load:
         self._thread.join(90.0)
 
     def goes_on(self) -> None:
-        """Some more is added from now on."""
+        """Wait until more items have been added."""
         goal = len(self.added) + 5
         eventually(lambda: len(self.added) >= goal or self.failures, "the clients to go on", 60.0)
         assert not self.failures
@@ -56,7 +56,7 @@ class Load:
 
 @contextmanager
 def acknowledged(node: NodeProcess, prefix: str, work_type: str) -> Iterator[list[str]]:
-    """Items that one node has acknowledged so far; what it does not take is not tried again."""
+    """Yield the growing list of items that a node has acknowledged. Rejected items are not retried."""
     taken: list[str] = []
     enough = threading.Event()
 

@@ -1,6 +1,6 @@
-"""A replica of one node in memory: the real state machine, no log, no network, a clock that tests move.
+"""An in-memory replica with the real state machine and a manual clock, and without a log or network.
 
-Every proposal becomes one entry at once. Tests make it fail, lag and lose its leader.
+Every proposal is applied immediately as one entry. Tests can simulate failures, lag and the loss of the leader.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ T = TypeVar("T")
 
 
 class MemoryReplica:
-    """Offers the `Replica` protocol on one event loop."""
+    """Implements the `Replica` protocol on one event loop."""
 
     def __init__(self, node_id: str = "a", voters: tuple[str, ...] = ("a", "b", "c")) -> None:
         self.machine = StateMachine()
         self.proposed: list[bytes] = []
-        #: raised by the next and all further proposals
+        #: The error that all subsequent proposals raise.
         self.refusing: ReplicaError | None = None
-        #: what `status` says; position and clock come from the machine
+        #: The value that `status` returns. The log position and clock come from the state machine.
         self.says = ReplicaStatus(
             node_id=node_id,
             cluster_id="memory",
@@ -66,7 +66,7 @@ class MemoryReplica:
         return self.commit(commands)
 
     def commit(self, commands: Sequence[bytes]) -> Proposed:
-        """Apply one entry, whatever the replica pretends to be."""
+        """Apply one entry, regardless of the simulated status."""
         self.proposed += commands
         index = self.machine.index + 1
         results = self.machine.apply(index, self.says.term, encode_entry(1, self._elapsed_ms, commands))
@@ -76,7 +76,7 @@ class MemoryReplica:
         return Proposed(index, self.says.term, tuple(results))
 
     def run(self, *commands: Command) -> list[object]:
-        """Commit commands that must take effect; returns their values."""
+        """Commit commands that must succeed, and return their values."""
         values: list[object] = []
         for command in commands:
             (result,) = self.commit([encode_command(command)]).results
@@ -85,7 +85,7 @@ class MemoryReplica:
         return values
 
     def tick(self, ms: int, step_ms: int = 2_000) -> None:
-        """Move the cluster clock."""
+        """Advance the cluster clock."""
         while ms > 0:
             step = min(ms, step_ms)
             self._elapsed_ms += step
@@ -133,7 +133,7 @@ class MemoryReplica:
         return self.machine.state
 
     def pretend(self, **fields: object) -> None:
-        """Change what `status` says."""
+        """Override fields of the value that `status` returns."""
         self.says = replace(self.says, **fields)  # type: ignore[arg-type]
 
     async def transfer_leadership(self, target: str | None = None) -> str:

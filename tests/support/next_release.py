@@ -1,5 +1,4 @@
-"""The next release, as far as a test needs one: the same code, one feature level more, and what needs it: one
-more command, one more field of a setting.
+"""A simulated next release: the same code with one more feature level, one new command and one new setting field.
 
 python -m tests.support.next_release serve ...
 """
@@ -21,7 +20,7 @@ LEVEL = cluster_control.SUPPORTED_FEATURE_LEVEL + 1
 
 
 class Salute(Base, frozen=True, tag="test.salute"):
-    """Leave an event."""
+    """A test command that records an event."""
 
     text: Short
 
@@ -36,7 +35,7 @@ class Controller(settings.Controller, frozen=True):
 
 
 def install() -> None:
-    """Become the next release: before anything imports these names from where they are defined."""
+    """Patch the product into the next release. Call this before other modules import the patched names."""
     known: Any = commands
     known.Effect = commands.Effect | Salute
     known.Command = known.Effect | commands.Once | commands.Signed

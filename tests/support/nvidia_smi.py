@@ -6,7 +6,7 @@ from pathlib import Path
 
 
 def simulate_nvidia_smi(directory: Path, driver: str, *capabilities: str) -> Path:
-    """Write the program into a directory and return that. Without GPUs it fails like a driver that is not loaded."""
+    """Write the program to `directory` and return that path. Without GPUs, it reports a missing driver."""
     directory.mkdir(parents=True, exist_ok=True)
     short = "".join(f"echo '{index}, GPU-{index}abc, {driver}'; " for index in range(len(capabilities)))
     full = "".join(f"echo '{index}, GPU-{index}abc, {driver}, {value}'; " for index, value in enumerate(capabilities))

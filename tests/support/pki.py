@@ -1,4 +1,4 @@
-"""An authority and certificates in a test's directory."""
+"""A certificate authority and certificates in a test directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ringrift_cluster.security.tls import TlsFiles
 
 
 class Authority:
-    """ca.crt in a directory, and a certificate for whoever asks."""
+    """A certificate authority that writes ca.crt to a directory and issues certificates on request."""
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
@@ -22,7 +22,7 @@ class Authority:
     def make(
         self, node_id: str, *, voter: bool = True, days: int = 30, age: int = 0, by: KeyPair | None = None
     ) -> KeyPair:
-        """A certificate that is good for so many days, of which some have gone by."""
+        """Issue a certificate with the given lifetime and age in days."""
         return issue(by or self.pair, node_id, voter, (), dt.datetime.now(dt.UTC) - dt.timedelta(days=age), days)
 
     def files(self, name: str, pair: KeyPair) -> TlsFiles:
@@ -38,7 +38,7 @@ class Authority:
         return self.files(node_id, self.make(node_id, voter=voter))
 
     def revoke(self, node_id: str) -> bytes:
-        """Put the node's present certificate on ca.crl; returns the list."""
+        """Add the node's current certificate to ca.crl and return the revocation list."""
         path, now = self.ca.with_suffix(".crl"), dt.datetime.now(dt.UTC)
         serial = int(read_certificate((self.directory / f"{node_id}.crt").read_bytes(), now).serial, 16)
         before = path.read_bytes() if path.exists() else None

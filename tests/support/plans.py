@@ -1,4 +1,4 @@
-"""Plans of matches without a cluster: results are made up, and counted as the state machine counts them."""
+"""Match plans without a cluster. Synthetic results are counted in the same way as in the state machine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def names(count: int) -> tuple[str, ...]:
 
 
 def plan(form: Format, players: int | tuple[str, ...], *forfeits: Forfeit, games: int = 2, **more: int) -> Plan:
-    """A running plan of so many players."""
+    """Build a running plan with the given players."""
     who = names(players) if isinstance(players, int) else players
     spec = StartPlan("cup", CONFIG, form, who, games, **more)
     return Plan(spec, PlanStatus.RUNNING, 1, 0, forfeits)
@@ -33,13 +33,13 @@ def result(a: str, b: str, wins_a: int, wins_b: int, draws: int = 0) -> MatchRes
 
 
 def count(sums: Sums, meeting: str, found: MatchResult) -> None:
-    """Add a result to the sums of its match."""
+    """Add a result to the totals of its match."""
     key = (meeting, *sorted((found.a, found.b)))
     sums[key] = added(sums.get(key) or PairStanding(CONFIG, *key[1:]), found, 1)
 
 
 def by_chance(rng: Random) -> Callable[[Meeting], MatchResult]:
-    """Any result, also many draws."""
+    """Return a function that generates random results, including results with many draws."""
 
     def play(meeting: Meeting) -> MatchResult:
         won = rng.randint(0, meeting.missing)
@@ -52,13 +52,13 @@ def by_chance(rng: Random) -> Callable[[Meeting], MatchResult]:
 
 
 def by_strength(meeting: Meeting) -> MatchResult:
-    """Who is named first in the plan wins every game."""
+    """Return a result in which the player listed first in the plan wins every game."""
     a, b = sorted((meeting.a, meeting.b))
     return result(a, b, meeting.missing, 0)
 
 
 def play_out(row: Plan, play: Callable[[Meeting], MatchResult], sums: Sums | None = None) -> tuple[PlanReading, Sums]:
-    """Play what is next until nothing is, and check on the way that nobody is in two matches at a time."""
+    """Play all matches of a plan, and check that no player is in two matches at once."""
     sums = {} if sums is None else sums
     while found := next_meetings(row, sums):
         players = [player for meeting in found for player in (meeting.a, meeting.b)]

@@ -14,27 +14,29 @@ from statemachine.types import Gpu, PeerFacts
 from tests.support.fleet import Fleet
 from tests.support.state_machine import setting
 
-#: as providers of machines call them
+#: Host names in the style of cloud providers.
 NODES = [f"vast-a100-sxm4-eu-central-{n:02}.gpu.example.org" for n in range(4)]
 ERROR = "Traceback (most recent call last):\n  File \"play.py\", line 7\nKeyError: 'board'\x1b[2J"
 
 
 def gpus(node: str) -> tuple[Gpu, ...]:
-    """Two GPUs with the uuids that NVIDIA gives."""
+    """Return two GPUs with NVIDIA-style UUIDs."""
     digits = [sha256(f"{node} {n}".encode()).hexdigest() for n in range(2)]
     uuids = [f"GPU-{d[:8]}-{d[8:12]}-{d[12:16]}-{d[16:20]}-{d[20:32]}" for d in digits]
     return tuple(Gpu(uuid, "NVIDIA A100-SXM4-80GB", 80 * 2**30) for uuid in uuids)
 
 
 def populated() -> StateMachine:
-    """Twelve configs with models, ratings and gauntlets; jobs that run, have failed, and items that wait."""
+    """Build a state with twelve configs, their models, ratings and gauntlets, running and failed jobs, and queued
+    items.
+    """
     fleet = Fleet(peers=0, profile=Profile.FLEET)
     for key, config in fleet.state.configs().items():
         fleet.apply(setting(f"config/{key}", replace(config, training=replace(config.training, games_between=500))))
     for name in NODES:
         facts = PeerFacts(hostname=name, cpu_slots=32, ram_bytes=512 * 2**30, gpus=gpus(name), release="0.2.0")
         fleet.join(name, facts)
-        # Trainings get the GPUs of a new machine.
+        # Training jobs get the GPUs of a new machine.
         for _ in range(8):
             fleet.turn()
     fleet.decide()

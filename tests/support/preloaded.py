@@ -1,4 +1,4 @@
-"""Nodes that begin as copies of a process which has imported the product: importing is most of a node's start."""
+"""Forks nodes from a process that has already imported the product, because imports dominate startup time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 MODULE = "ringrift_cluster"
-#: what a node imports before it is ready
+#: The modules that a node imports before it is ready.
 IMPORTED = [f"{MODULE}.cli.app", f"{MODULE}.node.process", __name__]
 
 
@@ -74,7 +74,7 @@ def _run(command: Sequence[str], log: str, errors: str, environment: Mapping[str
         os.close(file)
     os.environ.clear()
     os.environ.update(environment)
-    # A node that begins anew starts the command by which it was started.
+    # A node that restarts itself executes its original command line.
     sys.orig_argv[:] = command
     sys.argv[:] = [MODULE, *command[3:]]
     from ringrift_cluster.cli.main import main

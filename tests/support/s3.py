@@ -1,4 +1,4 @@
-"""An S3-compatible server on loopback, for as long as a test runs; where it is not installed the test is skipped."""
+"""An S3-compatible server on loopback. Tests that use it are skipped if it is not installed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KEY, SECRET = "AKIAOURSALONE", "hush/a+secret/of/the/bucket"
 
 @contextmanager
 def server(*buckets: str) -> Iterator[str]:
-    """Yields the address of a server that has these buckets."""
+    """Start a server with these buckets and yield its address."""
     moto = pytest.importorskip("moto.server", reason="the S3-compatible server (moto[s3], flask) is not installed")
     pytest.importorskip("obstore", reason="obstore (ringrift-cluster[s3]) is not installed")
     running = moto.ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
@@ -30,7 +30,7 @@ def server(*buckets: str) -> Iterator[str]:
 
 
 def client(url: str) -> Any:
-    """A client of Amazon's own, to look into a bucket from outside."""
+    """Return an AWS SDK client that inspects a bucket independently of the product."""
     import boto3
 
     return boto3.client(

@@ -1,4 +1,4 @@
-"""What each command, row and setting may hold at a feature level: its fields at any depth, with their bounds."""
+"""The schema of each command, row and setting at a feature level: all nested fields and their bounds."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from statemachine.feature_levels import type_at
 from statemachine.settings import codec as settings_codec
 
 GOLDEN = Path(__file__).parents[1] / "golden"
-#: of a JSON schema: words about a value, which do not say what is taken, and what is listed as fields of its own
+#: JSON Schema keys to omit: annotations that do not constrain a value, and nested fields that are listed separately.
 NOT_SAID = frozenset({"title", "description", "$ref", "$defs", "anyOf", "properties", "items"})
 
-#: kind of thing, its name, and the place of a field in it (`needs.cpu_slots`, `inputs[].name`) to what it may hold
+#: Category -> type name -> field path (`needs.cpu_slots`, `inputs[].name`) -> allowed values.
 Shapes = dict[str, dict[str, dict[str, str]]]
 
 
 def shapes(level: int) -> Shapes:
-    """All that a release of this level knows."""
+    """Return all schemas of a feature level."""
     effects = {commands.kind_of(kind): kind for kind in get_args(commands.Effect)}
     levels = {name: commands.FEATURE_LEVELS.get(kind, 1) for name, kind in effects.items()}
     known = {
@@ -38,7 +38,7 @@ def shapes(level: int) -> Shapes:
 
 
 def fields(kind: type[Struct]) -> dict[str, str]:
-    """The fields of a Struct at any depth. The names of the Structs in it do not matter."""
+    """Return all nested fields of a Struct, ignoring the names of nested Structs."""
     document = msgspec.json.schema(kind)
 
     def resolved(node: Any) -> Any:
@@ -63,7 +63,7 @@ def fields(kind: type[Struct]) -> dict[str, str]:
 
 
 def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
-    """What is new, gone or changed, a sentence each."""
+    """Yield a description of each added, removed or changed field."""
     for name in sorted(before.keys() | now.keys()):
         place = f"{where} {name}".strip()
         if name not in before:
@@ -82,5 +82,5 @@ def write_shapes(level: int, folder: Path) -> None:
 
 
 def recorded(folder: Path) -> Shapes:
-    """What `write_shapes` wrote."""
+    """Read the schemas that `write_shapes` wrote."""
     return {what: json.loads((folder / f"{what}.json").read_text()) for what in ("commands", "rows", "settings")}

@@ -1,4 +1,4 @@
-"""A small bucket on loopback that is slow, breaks off and refuses as it is told. It keeps its objects in memory."""
+"""An in-memory S3 bucket on loopback that can simulate slow, interrupted and rejected requests."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from urllib.parse import parse_qs, urlsplit
 
 @dataclass
 class SlowBucket:
-    """What the server does; a test changes it at any time."""
+    """The server's behaviour, which a test can change at any time."""
 
     url: str = ""
     objects: dict[str, bytes] = field(default_factory=dict)
     #: "METHOD query-key" of each request, and its range
     asked: list[str] = field(default_factory=list)
-    #: bytes of a body that are sent or read at a time, and the pause after each
+    #: The number of body bytes sent or read at a time, and the pause after each chunk.
     step_bytes: int = 1 << 30
     pause_s: float = 0.0
-    #: bodies of answers end after so many bytes, once for each entry
+    #: Each entry truncates one response body after that many bytes.
     breaks: list[int] = field(default_factory=list)
-    #: nothing more is sent after so many bytes of all answers, with the connection open
+    #: After this many response bytes in total, the server stops sending but keeps the connection open.
     silent_after: int | None = None
     sent_bytes: int = 0
-    #: parts whose connection is cut before they are answered, once for each entry
+    #: The number of part uploads whose connection is closed before the response.
     lost_parts: int = 0
     parts: dict[str, bytes] = field(default_factory=dict)
-    #: whether it knows conditional writes
+    #: Whether the server supports conditional writes.
     conditions: bool = True
     #: the keys and the session token of each request
     credentials: list[tuple[str, str | None]] = field(default_factory=list)

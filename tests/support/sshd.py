@@ -1,7 +1,7 @@
-"""SSH servers on loopback for tests, without root: OpenSSH's where it is installed, asyncssh's everywhere.
+"""Unprivileged SSH servers on loopback: OpenSSH if it is installed, and asyncssh on every platform.
 
-Each is a process of its own, so that it can be killed, and what it started survives it or does not as in life.
-`Proxy` stands between client and server and cuts.
+Each server is a separate process, so killing it affects its child processes as it would in production. `Proxy` sits
+between client and server and can drop connections.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ KINDS = ("asyncssh", "openssh")
 
 
 def missing(kind: str) -> str:
-    """Why this kind of server cannot be had here; empty when it can."""
+    """Return the reason why this kind of server is unavailable, or an empty string."""
     if kind == "asyncssh":
         return ""
     if _sshd() is None:
         return "no sshd is installed (Debian: openssh-server)"
     if os.geteuid() == 0:
-        Path("/run/sshd").mkdir(exist_ok=True)  # sshd wants it only of root
+        Path("/run/sshd").mkdir(exist_ok=True)  # sshd requires this only when it runs as root
     return ""
 
 
@@ -40,9 +40,9 @@ def _sshd() -> str | None:
 
 
 class Sshd:
-    """One server with a key of its own, and one user's key that it takes.
+    """An SSH server with its own host key and one authorized user key.
 
-    `home` is that of its users, when it is not the one that they have.
+    `home` overrides the home directory of its users.
     """
 
     def __init__(self, kind: str, directory: Path, address: str = "127.0.0.1", home: Path | None = None) -> None:
@@ -92,7 +92,7 @@ class Sshd:
         return [str(_sshd()), "-D", "-e", "-f", str(config)]
 
     def kill(self) -> None:
-        """End the server and the sessions it serves, and nothing that a session has left to itself."""
+        """Kill the server and its sessions, but not the processes that a session has detached."""
         if self.process is None:
             return
         mine = psutil.Process(self.process.pid)
@@ -105,8 +105,10 @@ class Sshd:
 
 
 def latin_1(folder: Path) -> dict[str, str]:
-    """Variables with which the programs of a server started by these tests have texts in Latin-1. Skips without one."""
-    import pytest  # not for the servers, which are programs of their own
+    """Return environment variables that give the server's programs a Latin-1 locale. Skip the test if none is
+    available.
+    """
+    import pytest  # the server processes do not need pytest
 
     made = subprocess.run(
         ["localedef", "-i", "de_DE", "-f", "ISO-8859-1", folder / "de_DE"], check=False, capture_output=True
@@ -117,15 +119,15 @@ def latin_1(folder: Path) -> dict[str, str]:
 
 
 class Proxy:
-    """Passes a TCP port on. `cut` ends what there is; while `closed`, new connections end at once."""
+    """A TCP proxy. `cut` drops the open connections, and new connections are dropped while `closed` is set."""
 
     def __init__(self, target: int) -> None:
         self.closed = False
-        #: after so many more bytes up or down everything is cut, once; None: never
+        #: Drop all connections once after this many more bytes upstream or downstream. None means never.
         self.cut_after_up: int | None = None
         self.cut_after_down: int | None = None
         self.cuts = 0
-        #: connections that came while it was closed
+        #: The number of connections that arrived while the proxy was closed.
         self.refused = 0
         self._target = target
         self._writers: set[asyncio.StreamWriter] = set()
@@ -209,7 +211,7 @@ async def _session(process: asyncssh.SSHServerProcess[bytes]) -> None:
 
     filling = asyncio.create_task(fill())
     await asyncio.gather(pump(shell.stdout, process.stdout), pump(shell.stderr, process.stderr), shell.wait())
-    filling.cancel()  # a client that has nothing more to say and waits for the end says nothing of that
+    filling.cancel()  # a client that only waits for the exit may never send EOF
     process.exit(shell.returncode or 0)
 
 

@@ -42,12 +42,12 @@ TEMPLATE = "run"
 
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
-#: a step of `given` or `when`: a command, or something that makes one from the state it finds
+#: A step of `given` or `when`: a command, or a function that builds a command from the current state.
 Step = Command | Callable[["Cluster"], Command]
 
 
 def rows_digest(state: State) -> str:
-    """One digest over every row of every table, in the order of their keys."""
+    """Return a digest of all rows of all tables, in key order."""
     digest = hashlib.blake2b(digest_size=16)
     for name, rows in state.tables.items():
         digest.update(_encode((name, sorted(rows.items()))))
@@ -55,7 +55,7 @@ def rows_digest(state: State) -> str:
 
 
 class Cluster:
-    """A Machine with a log, a leader that stamps it, and the last results."""
+    """A state machine with a log, a simulated leader that timestamps entries, and the most recent results."""
 
     def __init__(self, clock_ms: int = 1_000) -> None:
         self.machine = StateMachine()
@@ -89,7 +89,7 @@ class Cluster:
         return self.results
 
     def when(self, *steps: Step) -> Cluster:
-        """Apply the steps one entry each; the last result is kept for `then_*`."""
+        """Apply each step as one entry, and keep the last result for `then_*`."""
         for step in steps:
             if isinstance(step, AddWork) and step.template == TEMPLATE and self.state.template(TEMPLATE) is None:
                 self.apply(template())
@@ -97,7 +97,7 @@ class Cluster:
         return self
 
     def do(self, *steps: Step) -> Any:
-        """Apply steps that must take effect; answers the last one's value."""
+        """Apply steps that must succeed, and return the value of the last step."""
         value = None
         for step in steps:
             self.when(step)
@@ -143,7 +143,7 @@ class Cluster:
         assert obstacle.detail in detail
 
     def after(self, ms: int, beating: Iterable[str] = ()) -> Cluster:
-        """Let cluster time pass in steps of at most 2 s; the peers named in `beating` are heard at each."""
+        """Advance cluster time in steps of at most 2 s. The peers in `beating` send a heartbeat at each step."""
         alive = tuple(beating)
         while ms > 0:
             step = min(ms, 2_000)
@@ -153,26 +153,26 @@ class Cluster:
         return self
 
     def new_leader(self) -> Cluster:
-        """Another term begins, with a clock of its own that starts at nought."""
+        """Start a new term whose leader's clock starts at zero."""
         self.term += 1
         self.elapsed_ms = 0
         self.apply()
         return self
 
     def job(self, work: str) -> Job:
-        """The live (or completing) job of an item."""
+        """Return the live (or completing) job of an item."""
         return self.state.jobs[self.state.work[work].job]
 
     def status(self, work: str) -> str:
         return str(self.state.work[work].status)
 
     def events(self, kind: str = "") -> list[str]:
-        """Keys of the events of a kind, or all kinds, oldest first."""
+        """Return the keys of the events of one kind, or the kinds of all events, oldest first."""
         rows = self.state.events.values()
         return [e.key for e in rows if e.kind == kind] if kind else [e.kind for e in rows]
 
     def restored(self) -> Cluster:
-        """The same cluster after a detour through a snapshot file."""
+        """Return a copy of the cluster restored from a snapshot file."""
         frozen = snapshot_format.freeze(self.machine)
         file = io.BytesIO()
         snapshot_format.write(frozen, snapshot_format.header(frozen, "test", ("a",)), file)
@@ -185,7 +185,7 @@ class Cluster:
 
 
 def given(*steps: Step) -> Cluster:
-    """A cluster in which these steps have taken effect."""
+    """Return a cluster in which these steps have succeeded."""
     cluster = Cluster()
     cluster.do(*steps)
     return cluster
@@ -195,7 +195,7 @@ def given(*steps: Step) -> Cluster:
 
 
 def digest_of(name: str) -> str:
-    """A sha256 to call a file by."""
+    """Return a SHA-256 digest that identifies a test file."""
     return hashlib.sha256(name.encode()).hexdigest()
 
 
@@ -213,7 +213,7 @@ def node(
     address: str = "",
     **more: Any,
 ) -> JoinPeer:
-    """A node process joins."""
+    """Build the command with which a node process joins."""
     return JoinPeer(
         peer=name,
         incarnation=incarnation,
@@ -225,7 +225,7 @@ def node(
 
 
 def beat(*names: str) -> Callable[[Cluster], Command]:
-    """Heartbeats of the peers' present incarnations."""
+    """Build a step that sends heartbeats for the peers' current incarnations."""
 
     def build(cluster: Cluster) -> Command:
         peers = cluster.state.peers
@@ -255,12 +255,12 @@ def item(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: A
 
 
 def claimable(work: str, work_type: str = "selfplay", config: str = CONFIG, **more: Any) -> AddWork:
-    """An item without a template, for workers that claim."""
+    """Build an item without a template, for workers that claim work."""
     return AddWork(work=work, work_type=work_type, config=config, **more)
 
 
 def bound(work: str, peer: str, gpus: tuple[str, ...] = ()) -> Callable[[Cluster], Command]:
-    """The leader places the item on the peer's present incarnation."""
+    """Build a step that places the item on the peer's current incarnation."""
 
     def build(cluster: Cluster) -> Command:
         row = cluster.state.peers.get(peer)
@@ -274,12 +274,12 @@ def claimed(claim: str, peer: str = "worker", limit: int = 1, **more: Any) -> Cl
 
 
 def started(work: str) -> Callable[[Cluster], Command]:
-    """The executor reports that the item's process runs."""
+    """Build a step that reports that the item's process has started."""
     return lambda cluster: ReportJob(cluster.job(work).job, cluster.job(work).fence, "running")
 
 
 def completed(work: str, games: int = 10, **more: Any) -> Callable[[Cluster], Command]:
-    """The executor reports a success with some games (unless `counts` says otherwise)."""
+    """Build a step that reports success with `games` games, unless `counts` overrides them."""
 
     def build(cluster: Cluster) -> Command:
         job = cluster.job(work)
@@ -304,13 +304,13 @@ def games_file(name: str, games: int) -> Output:
 
 
 def pairs(a: str, b: str, wins: int = 0, losses: int = 0, draws: int = 0) -> MatchResult:
-    """Games of two players in pairs: each result of a pair twice, so the histogram has three of its five bins."""
+    """Build a two-player result in which both games of each pair end alike, using three of the five histogram bins."""
     tally = Tally(seats_a=1, seats_b=1, wins_a=2 * wins, wins_b=2 * losses, draws=2 * draws)
     return MatchResult(a=a, b=b, tally=(tally,), histogram=(losses, 0, draws, 0, wins))
 
 
 def trained(name: str, config: str = CONFIG, work_type: str = "training") -> tuple[Step, ...]:
-    """Steps after which the model `name` is a candidate of its config."""
+    """Return steps that make the model `name` a candidate of its config."""
     work = f"train-{name}"
     return (
         item(work, work_type, config),
@@ -320,28 +320,28 @@ def trained(name: str, config: str = CONFIG, work_type: str = "training") -> tup
 
 
 def ran(work: AddWork, **told: Any) -> tuple[Step, ...]:
-    """Steps in which node a runs an item and reports its success."""
+    """Return steps in which node a runs an item and reports success."""
     return work, bound(work.work, "a"), completed(work.work, **told)
 
 
 def played(name: str, games: int = 10, model: str = "", config: str = CONFIG, **told: Any) -> tuple[Step, ...]:
-    """Steps that play a file of games, with a model or without one."""
+    """Return steps that produce a game file, with or without a model."""
     inputs = (Input("model", digest_of(model)),) if model else ()
     return ran(item(name, config=config, inputs=inputs), games=games, outputs=(games_file(name, games),), **told)
 
 
 def learnt(work: AddWork, *models: str, **told: Any) -> tuple[Step, ...]:
-    """Steps in which an item makes models."""
+    """Return steps in which an item produces models."""
     return ran(work, counts={}, outputs=tuple(map(model_file, models)), **told)
 
 
 def files(*names: str) -> tuple[Input, ...]:
-    """Files of games as inputs of a training."""
+    """Return game files as inputs of a training job."""
     return tuple(Input(f"games-{number}", digest_of(name)) for number, name in enumerate(names))
 
 
 def project(selected: ProjectVersion, *others: ProjectVersion) -> ChangeSetting:
-    """A project whose jobs run one of its versions."""
+    """Build a project setting whose jobs run the `selected` version."""
     return setting("project/othello", ProjectVersions((selected, *others), selected=selected.digest))
 
 

@@ -46,7 +46,7 @@ EAGER = AgentOptions(
 
 
 async def brought(store: ObjectStore, digest: str, target: Path, size_bytes: int) -> bool:
-    """Complete an unfinished file from an object store; false when it is not there."""
+    """Resume a partial download from an object store. Return False if the object does not exist."""
     try:
         await Download(target, size_bytes, asyncio.to_thread).complete(partial(store.open, digest))
     except NotStored:
@@ -74,7 +74,7 @@ class Site:
         options: AgentOptions = EAGER,
         object_store: ObjectStore | None = None,
     ) -> Node:
-        """A node joins; one that is not reachable dials out only, one may have access to an object store."""
+        """Add a node, optionally with object store access. An unreachable node only connects outward."""
         address = f"{self.url}/{name}" if reachable else "http://127.0.0.1:1"
         facts = PeerFacts(labels=(*labels, *([object_store.name] if object_store else [])), store_bytes=quota_bytes)
         self.cluster.must(JoinPeer(name, 1, f"boot-{name}", "follower", address, facts))
@@ -85,7 +85,7 @@ class Site:
         return self.cluster.state.artifacts[digest]
 
     def store_nodes(self, digest: str) -> tuple[tuple[str, str], ...]:
-        """The nodes that can get a file from an object store."""
+        """Return the nodes that can fetch a file from an object store."""
         return resolve(self.cluster.state, "", digest).store_nodes
 
     def rules(self, text: str) -> None:
@@ -148,7 +148,7 @@ class Node:
         return True
 
     def make(self, data: bytes, kind: str = "games") -> str:
-        """A file that this node made and holds."""
+        """Create a file that this node produced and stores."""
         digest = self.blobs.add(data)
         self.site.cluster.must(RegisterArtifact(digest, len(data), kind, "square8_2p", self.name))
         return digest
@@ -161,7 +161,7 @@ class Node:
 
 
 class Behind(MemoryCluster):
-    """The way of one node to the cluster: what it proposes gets there, what it sees is from before there were files."""
+    """A stale view of the cluster: proposals are applied, but reads return the state from before any file existed."""
 
     def __init__(self, cluster: MemoryCluster, peer: str, rules: str) -> None:
         super().__init__()
@@ -192,7 +192,7 @@ async def site(root: Path) -> AsyncIterator[Site]:
 
 @asynccontextmanager
 async def looked_after(*nodes: Node) -> AsyncIterator[None]:
-    """Run the upkeep of some nodes' files until the block ends."""
+    """Run the storage maintenance of these nodes until the block exits."""
     tasks = [asyncio.create_task(node.storage.run()) for node in nodes]
     try:
         yield

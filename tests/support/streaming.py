@@ -1,4 +1,4 @@
-"""An ASGI application without sockets whose answers arrive while they are made, also those written past the queues."""
+"""An in-memory ASGI transport that streams responses as they are written, including writes that bypass the queues."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import httpx
 
 from ringrift_cluster.connections.limits import BODY_WRITER
 
-#: bytes that nobody has read before a connection is full
+#: The number of unread bytes at which writes block.
 HIGH_WATER = 64 * 1024
 
 
 class Pipe(httpx.AsyncByteStream):
-    """The body of one answer: what its writers wrote and its reader has not read."""
+    """A response body: the bytes that have been written but not yet read."""
 
     def __init__(self) -> None:
         self._parts: list[bytes] = []
@@ -72,7 +72,7 @@ class Pipe(httpx.AsyncByteStream):
 
 
 class Streaming(httpx.AsyncBaseTransport):
-    """Answers with the application's own answer, from its head on."""
+    """Returns the application's response as soon as its headers are available."""
 
     def __init__(self, app: Any) -> None:
         self._app = app
@@ -127,7 +127,7 @@ class Streaming(httpx.AsyncBaseTransport):
             if failure is not None and not head.done():
                 head.set_exception(failure)
             else:
-                # Its end is that of the application, which then has closed its files.
+                # End the body only when the application returns, so that the application has closed its files.
                 pipe.end(failure)
 
         task = asyncio.create_task(answer())

@@ -1,7 +1,8 @@
-"""Stand-ins for systemd's commands, where no systemd runs: they keep services of one user, and remember the calls.
+"""Fake systemd commands that manage one user's services and record their calls.
 
-Files in their folder say how the machine is: `lingering`; `may-linger`, when logind allows it to the user; `kills`,
-when it ends what a user runs at the logout; `no-user`, when the user has no systemd; `journal`, which can be read.
+Marker files in their directory describe the machine: `lingering` (lingering is enabled), `may-linger` (logind lets the
+user enable lingering), `kills` (user processes are killed at logout), `no-user` (there is no user instance of systemd)
+and `journal` (the journal is readable).
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ exit 1
 
 
 def stand_ins(folder: Path, *facts: str) -> Path:
-    """Make them in a folder that is to be the first of PATH."""
+    """Create the fake commands in a directory that the caller puts first on PATH."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in (("systemctl", _SYSTEMCTL), ("loginctl", _LOGINCTL), ("journalctl", _JOURNALCTL)):
         (folder / name).write_text(text)

@@ -1,4 +1,4 @@
-"""Trainings of a cluster in memory, with losses on the disk of its node."""
+"""Training jobs in an in-memory cluster, with loss values on the node's disk."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from statemachine.types import Output
 
 
 def work_of(config: str, generation: int) -> str:
-    """The item of the loop that trains a generation."""
+    """Return the ID of the training loop's work item for a generation."""
     return f"training-{config}-g{generation}-0"
 
 
 def begin_training(run: Callable[..., Sequence[object]], config: str, generation: int, node: str) -> CompleteJob:
-    """Have a node train; returns the command that ends it. `run` commits commands."""
+    """Start a training job on a node and return the command that completes it. `run` commits commands."""
     work = work_of(config, generation)
     _, granted = run(
         AddWork(work=work, work_type="training", config=config),
@@ -30,7 +30,7 @@ def begin_training(run: Callable[..., Sequence[object]], config: str, generation
 
 
 def add_losses(data_dir: Path, config: str, generation: int, points: Sequence[Point]) -> None:
-    """Have a training report losses."""
+    """Record loss values for a training job."""
     run = run_folder(data_dir / FOLDER, config, work_of(config, generation))
     run.mkdir(parents=True, exist_ok=True)
     with (run / "events.out.tfevents.1.a").open("ab") as file:

@@ -1,4 +1,4 @@
-"""A stand-in workload: takes its time, tells its progress, makes a file and a result, as any program could."""
+"""A stand-in workload that runs for a while, reports progress, and writes an output file and a result."""
 
 from __future__ import annotations
 

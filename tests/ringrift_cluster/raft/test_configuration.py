@@ -1,4 +1,4 @@
-"""G14: who votes is what the log says, from the append on; one change at a time."""
+"""G14: the log defines the voters. Membership changes take effect when appended, one at a time."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def voters(*names: str, **logs: str) -> tuple[VoterInfo, ...]:
 
 
 def listing(index: int, term: int, *names: str, **logs: str) -> tuple[bytes, int, int]:
-    """A log entry that says who votes."""
+    """Build a log entry that contains a voter list."""
     command = encode_command(ConfigureVoters(voters(*names, **logs)))
     return b"\x02" + encode_entry(term, 0, [command]), index, term
 
@@ -42,7 +42,7 @@ def hello(peer: str, *, log: str = "", configured: int = 0, names: tuple[str, ..
 
 
 class Leading(Guarded):
-    """Leader a of a, b, c, whose list with everybody's log is committed and applied by b."""
+    """Leader a of voters a, b and c. The voter list with all log IDs is committed, and b has applied it."""
 
     def __init__(self, directory) -> None:
         super().__init__(directory)
@@ -54,7 +54,7 @@ class Leading(Guarded):
         self.outcomes: list[Outcome] = []
 
     def settle(self, *peers: str) -> None:
-        """These acknowledge and apply everything, in two rounds."""
+        """Make the given peers acknowledge and apply all entries, in two rounds."""
         for _ in range(2):
             last = self.node.journal.last_index
             for peer in peers or ("b",):
@@ -85,7 +85,8 @@ class TestTheListInEffect:
         assert {str(n.id) for n in voter.node.sync_obj.otherNodes} == {"b", "c"}
 
     def test_stock_forgets_an_entry_that_it_has_not_applied_when_it_restarts(self):
-        # What the correction is for: the library changes its list when an entry is applied after a restart.
+        # The reason for the correction: after a restart, pysyncobj updates its voter list only when an entry is
+        # applied.
         stock = Stock(dynamicMembershipChange=True)
         assert {str(n.id) for n in stock.otherNodes} == {"b", "c"}
         assert "_SyncObj__changeClusterIDx" in vars(stock)
@@ -148,7 +149,7 @@ class TestOneAtATime:
         assert not outcomes
         leader.wait(0.2)
         assert isinstance(outcomes.pop(), ChangeRefused)
-        # Both followers answer, but neither has the leader's first entry.
+        # Both followers respond, but neither has the leader's first entry.
         for peer in "bc":
             leader.acknowledge(peer, 1)
         membership_change.remove(leader.node, "c", "", outcomes.append)

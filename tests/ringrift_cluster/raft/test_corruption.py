@@ -1,7 +1,7 @@
-"""Every way a voter's files can be bad: named in a sentence, or without effect. Never served.
+"""Corruption of a voter's files is either reported or harmless. Corrupt data is never served.
 
-A case damages a copy of one sound data directory and opens it as a voter does. Either the opening is refused with
-a sentence that names the file, or the voter holds exactly what the sound one holds.
+Each case damages a copy of a valid data directory and opens it as a voter does. Either opening fails with an error that
+names the file, or the voter has exactly the same state as the undamaged voter.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def voter(root: Path, node_id: str = "a") -> tuple[Guarded, SqliteStore]:
 
 
 def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteStore]:
-    """A voter that took a few dozen entries and wrote snapshots; a copy of its files midway goes to `halfway`."""
+    """Run a voter that appends a few dozen entries and writes snapshots. Copy its files to `halfway` midway."""
     alone, store = voter(root, node_id)
     for peer in alone.node.membership.others:
         alone.greet(peer)
@@ -68,7 +68,7 @@ def live(root: Path, node_id: str, halfway: Path) -> tuple[Guarded, SqliteStore]
 
 @dataclass(frozen=True)
 class Content:
-    """What a voter would serve and vote with."""
+    """The state that a voter would serve and use for voting."""
 
     facts: dict[str, str]
     entries: list[LogEntry]
@@ -77,7 +77,7 @@ class Content:
 
 
 def content(root: Path) -> Content:
-    """Open as a voter does, without any other one. Raises RaftError."""
+    """Open the data directory as a voter does, without peers. Raises RaftError."""
     alone, store = voter(root)
     journal = alone.node.journal
     names = ("node_id", "log_id", "cluster_id", "term", "vote", "commit", "admitted", "known_logs", "voters")
@@ -89,13 +89,13 @@ def content(root: Path) -> Content:
 
 @dataclass(frozen=True)
 class Samples:
-    #: as kill -9 leaves it: everything since the last checkpoint is in the -wal file
+    #: State after kill -9: all changes since the last checkpoint are in the -wal file.
     killed: Path
-    #: as an orderly stop leaves it: one file
+    #: State after a clean shutdown: a single file.
     stopped: Path
-    #: the same voter, earlier
+    #: An earlier state of the same voter.
     old: Path
-    #: another voter of the cluster
+    #: Another voter of the same cluster.
     other: Path
     sound: Content
 
@@ -109,7 +109,7 @@ def make_samples(root: Path) -> Samples:
     _, store = live(root / "stopped", "a", root / "old")
     shutil.copytree(root / "stopped", root / "killed")
     store.close()
-    # The log is longer than the frames in it; damage should hit those. A frame's own page may end in zeros.
+    # The WAL file is longer than its frames, and the damage must hit a frame. A frame's page may end in zeros.
     log = wal_of(root / "killed").read_bytes()
     frames = -(-(len(log.rstrip(b"\0")) - 32) // (24 + 4096))
     wal_of(root / "killed").write_bytes(log[: 32 + frames * (24 + 4096)])
@@ -184,12 +184,12 @@ def flipped(find: Callable[[Path], Path], at: int) -> Damage:
 
 
 def flipped_at(find: Callable[[Path], Path], text: bytes) -> Damage:
-    """In the middle of the last place where the file holds `text`."""
+    """Flip a bit in the middle of the last occurrence of `text` in the file."""
     return lambda root, _: flip(find(root), find(root).read_bytes().rindex(text) + len(text) // 2)
 
 
 def sql(statement: str) -> Damage:
-    """What a damaged page may hold after all: rows that SQLite finds in order."""
+    """Simulate page corruption that leaves rows which SQLite considers valid."""
 
     def damage(root: Path, _: Samples) -> None:
         with sqlite3.connect(journal_of(root)) as db:
@@ -234,12 +234,13 @@ def mark_of_another_log(root: Path, _: Samples) -> None:
 SAME = ()
 JOURNAL = ("journal.db",)
 SNAPSHOT = ("snap",)
-#: the damage shows only when the files are compared, and the refusal recommends the repair
+#: Damage that is detected only by comparing files. The error recommends the repair command.
 MISMATCH = ("raft recover",)
 
-#: name: (sample, damage, values that the refusal must name; SAME: nothing is lost). tests/snapshots has the messages.
+#: Case name -> (sample, damage, values that the error must mention, or SAME if nothing is lost). The full messages are
+#: in tests/snapshots.
 CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
-    # the journal after an orderly stop
+    # The journal after a clean shutdown
     "journal empty": ("stopped", cut(journal_of, 0), JOURNAL),
     "journal missing": ("stopped", missing(journal_of), JOURNAL),
     "journal of garbage": ("stopped", garbage(journal_of), JOURNAL),
@@ -259,7 +260,7 @@ CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
     ),
     "older copy of the journal": ("stopped", both_old, JOURNAL),
     "journal of another voter": ("stopped", replaced(journal_of, lambda s: s.other), ("b",)),
-    # rows that SQLite takes for sound
+    # Corrupt rows that SQLite considers valid
     "an entry's bytes": ("stopped", sql("UPDATE entries SET data = x'00ff' WHERE idx = 33"), (*JOURNAL, 33)),
     "an entry's checksum": ("stopped", sql("UPDATE entries SET crc = crc + 1 WHERE idx = 33"), (*JOURNAL, 33)),
     "an entry's term": ("stopped", sql("UPDATE entries SET term = 2 WHERE idx = 33"), (*JOURNAL, 33)),
@@ -362,7 +363,7 @@ CASES: dict[str, tuple[str, Damage, tuple[object, ...]]] = {
 }
 
 
-#: only the node that starts there knows that these files are not its own
+#: Cases that only a starting node can detect, because the files are valid but belong to another voter.
 ELSEWHERE = {"journal of another voter", "directory of another voter"}
 
 

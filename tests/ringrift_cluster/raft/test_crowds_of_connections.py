@@ -1,4 +1,4 @@
-"""Crowds of connections that do not greet: who waits for a proof is kept few, and voters get through."""
+"""Connection floods: the number of unauthenticated connections is bounded, and voters can still connect."""
 
 from __future__ import annotations
 
@@ -72,10 +72,10 @@ class TestPendingConnections:
 
 
 def shake(one: socket.socket, context: ssl.SSLContext) -> None:
-    """A TLS handshake of which only the connection is kept: what is measured is the other end's memory."""
+    """Perform a TLS handshake and keep only the socket, so that the test measures the server's memory."""
     inbound, outbound = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = context.wrap_bio(inbound, outbound)
-    # Whoever is evicted in the middle of it is a refusal too.
+    # Eviction during the handshake also counts as a rejection.
     with contextlib.suppress(ConnectionError):
         while True:
             try:
@@ -92,7 +92,7 @@ def shake(one: socket.socket, context: ssl.SSLContext) -> None:
 
 
 def crowd(port: int, count: int, held: list[socket.socket], context: ssl.SSLContext | None) -> None:
-    """Open `count` connections that say nothing, or nothing but TLS."""
+    """Open `count` connections that send nothing, or only a TLS handshake."""
     for _ in range(count):
         held.append(socket.create_connection(("127.0.0.1", port), timeout=30))
         if context is not None:
@@ -108,7 +108,7 @@ class TestAFlood:
     def test_voters_come_back_and_commit_while_thousands_of_idle_connections_knock(
         self, tmp_path, cluster_kind, known, usual, monkeypatch
     ):
-        # On a busy machine the crowd comes slowly, and its first ones would be gone before there are too many.
+        # On a busy machine, connections open slowly, and the first ones would time out before the limit is reached.
         monkeypatch.setattr(transport, "HANDSHAKE_S", 60.0)
         soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         count = min(int(os.environ.get("RINGRIFT_TEST_FLOOD", usual)), hard - 500)
@@ -139,7 +139,7 @@ class TestAFlood:
                 await flood
                 await until(lambda: sum(refusals.values()) >= count - MAX_PENDING, "the rest to be refused")
                 assert refusals["too_many_strangers"] >= (count - MAX_PENDING) * 0.9
-                pending = target._thread._transport._pending  # one that is being sent away is there for a moment
+                pending = target._thread._transport._pending  # briefly includes a connection being evicted
                 await until(lambda: len(pending) <= MAX_PENDING, "no more than the lobby holds")
                 assert psutil.Process().memory_info().rss - before < 64 * 1024 * 1024
                 assert cluster.halted == {}
@@ -164,10 +164,11 @@ class TestAFlood:
                 await until(lambda: refusals["too_many_strangers"] >= 3 * MAX_PENDING, "the crowd to be sent away")
 
                 def left() -> int:
-                    # Their types alone: what asks a stranger's lazy object for its class may wake it up.
+                    # Compare types only: isinstance could trigger the loading of another library's lazy object.
                     return sum(type(one) is sslproto.SSLProtocol for one in gc.get_objects())
 
-                # Those in the lobby, and a voter that is dialled; the last ones sent away take another moment.
+                # Allow for pending connections and a voter being dialed. The last evicted connections take a moment to
+                # close.
                 await until(lambda: left() <= MAX_PENDING + 8, "the others to be gone without the collector")
 
         try:

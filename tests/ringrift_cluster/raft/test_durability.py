@@ -1,4 +1,4 @@
-"""G6 and G7: nothing is shown before it is on disk, and what is on disk is not thrown away."""
+"""G6 and G7: a voter acknowledges only durable state and never discards it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""G9, G15 and G16: who may disturb whom, and how leadership is handed over."""
+"""G9, G15 and G16: pre-vote, protection from disruptive voters, and leadership transfer."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
         question = voter.take(PreVote)[-1][1]
         voter.get("b", RequestVote(question.term, 1, 0))
         assert voter.take(Vote) == [("b", Vote(question.term))]
-        # It was on its way when b won the election.
+        # This reply was in flight when b won the election.
         voter.get("c", PreVoteReply(question.round, 0, True))
         voter.turn()
         assert (voter.raft.term, voter.take(RequestVote)) == (question.term, [])
@@ -82,7 +82,7 @@ class TestAVoterThatWasAwayDisturbsNobody:
 
     @pytest.mark.parametrize("changes", [{}, {"voters": (), "node_id": "d", "join": False}], ids=["voter", "joins"])
     def test_a_deadline_that_passes_after_we_looked_begins_no_election(self, tmp_path, changes):
-        """The library reads the clock itself: a turn may be held up for any time in between."""
+        """pysyncobj reads the clock again after we do, and any amount of time can pass in between."""
         voter = Guarded(tmp_path, **changes)
         if not voter.node.membership.others:
             voter.greet("b", configured=3)
@@ -229,7 +229,7 @@ class TestLeadershipIsHandedOver:
         assert voter.raft.term == 1
 
     def test_one_that_cannot_win_lets_the_order_pass(self, tmp_path):
-        """As a voter that was just named, which the leader alone is connected to yet."""
+        """This applies to a newly added voter that is connected only to the leader."""
         voter = Guarded(tmp_path, voters=("a", "b", "c", "d"))
         voter.follow(term=1, last=2)
         for peer in "cd":
@@ -266,7 +266,7 @@ class TestLeadershipIsHandedOver:
 
 
 class TestAnOrderToTakeOverEndsWithItsTerm:
-    """G16: the order arrives together with the request of another candidate, which wins."""
+    """G16: the transfer request arrives together with the vote request of another candidate, which wins."""
 
     def test_stock_goes_by_the_old_order_under_the_new_leader(self):
         stock = Stock()
@@ -280,7 +280,7 @@ class TestAnOrderToTakeOverEndsWithItsTerm:
 
     @pytest.mark.parametrize("last", [2, 1])
     def test_the_new_leader_is_heard(self, last, tmp_path):
-        """Whether the candidate got this voter's vote or only raised its term."""
+        """This holds whether the candidate received this voter's vote or only raised its term."""
         voter = Guarded(tmp_path)
         voter.follow(term=1, last=2)
         voter.get("b", TimeoutNow(1), RequestVote(2, last, 1))

@@ -1,4 +1,4 @@
-"""Hostile peers at the Raft port: a counted refusal, bounded memory, and the voters go on as if nothing was."""
+"""Hostile peers on the Raft port are rejected and counted, use bounded memory, and do not affect the voters."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def frame(reader: asyncio.StreamReader) -> bytes:
 
 @dataclass
 class Knock:
-    """A dialler that keeps the protocol, except where a test wants it not to."""
+    """A client that follows the Raft handshake protocol unless a test makes it deviate."""
 
     port: int
     secret: bytes = b"s"
@@ -69,7 +69,7 @@ class Knock:
         self.writer.write(framed(encode(message)))
 
     async def prove(self) -> None:
-        """Greet and prove; afterwards both ends know each other."""
+        """Complete the handshake so that both ends are authenticated."""
         mine = encode(self.hello)
         self.writer.write(framed(mine))
         theirs = await frame(self.reader)
@@ -78,7 +78,7 @@ class Knock:
         assert isinstance(decode_greeting(await frame(self.reader)), Proof)
 
     async def enter(self) -> FrameMac:
-        """Come in as a voter; returns the seal of what we send."""
+        """Connect as a voter and return the MAC for outgoing frames."""
         await self.prove()
         assert decode_greeting(await frame(self.reader)) == Welcome("", "")
         self.say(Welcome("", ""))
@@ -93,7 +93,7 @@ class Knock:
 
 @contextlib.asynccontextmanager
 async def one_side() -> AsyncIterator[Pair]:
-    """Voter b alone; the test is everybody else."""
+    """Run only voter b. The test acts as all of its peers."""
     pair = Pair()
     await pair.start(1)
     yield pair
@@ -154,7 +154,7 @@ class TestBeforeTheProof:
                     await knock.writer.drain()
                 if refusals["slow"]:
                     break
-                await asyncio.sleep(0.02)  # the slow sender itself
+                await asyncio.sleep(0.02)  # simulates a slow sender
             assert refusals["slow"] == 1
             await knock.closed()
 
@@ -267,7 +267,7 @@ class TestWithTheSecret:
 
 
 class Between:
-    """Voters a and b, and somebody on the line who sees and may change every chunk: `(bytes, from a) -> bytes`."""
+    """Voters a and b with a proxy that can modify every chunk: `(bytes, from a) -> bytes`."""
 
     def __init__(self, meddle: Callable[[bytes, bool], bytes]) -> None:
         self.meddle = meddle
@@ -291,7 +291,7 @@ class Between:
     async def _taken(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._real)
-        except ConnectionError:  # the voter behind has ended
+        except ConnectionError:  # the upstream voter has stopped
             writer.close()
             return
         for source, target, dialling in ((reader, far_writer, True), (far_reader, writer, False)):
@@ -314,7 +314,7 @@ class TestOnTheLine:
         forged = encode(RequestVote(999, 1, 1))
 
         def meddle(data: bytes, dialling: bool) -> bytes:
-            # The first message is 666; it is alone in its chunk.
+            # The first message has term 666 and is the only message in its chunk.
             if not (active and dialling and encode(RequestVote(666, 1, 1)) in data):
                 return data
             intercepted.set()
@@ -365,7 +365,7 @@ class TestABadVoter:
 
     @pytest.mark.parametrize("frames", [4_000, pytest.param(20_000, marks=pytest.mark.long("fuzz"))])
     def test_one_that_talks_faster_than_it_is_listened_to_is_read_no_faster(self, tmp_path, frames):
-        """Sockets are read between turns and by the same thread: what waits is never more than one reading of each."""
+        """One thread reads the sockets between turns, so at most one read per socket is buffered."""
         payload = b"x" * 1000
 
         async def story():
@@ -381,7 +381,7 @@ class TestABadVoter:
                     most = max(
                         most, sum(len(e[0]) for _, m in node._inbox if isinstance(m, AppendEntries) for e in m.entries)
                     )
-                    time.sleep(0.002)  # the slow voter itself
+                    time.sleep(0.002)  # simulates a slow voter
                     return append()
 
                 node.append = slow_append
@@ -444,6 +444,6 @@ class TestABadVoter:
         if leads:
             voter.lead()
         for peer, message in sent:
-            # Anything else than a sentence of ours ends the test.
+            # Any exception other than RaftError fails the test.
             with contextlib.suppress(RaftError):
                 voter.get(peer, message)

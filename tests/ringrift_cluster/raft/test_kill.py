@@ -1,4 +1,4 @@
-"""A voter process under kill -9, in the middle of its writes and snapshots."""
+"""A voter process is killed with SIGKILL during writes and snapshots."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def config(directory: Path, port: int) -> VoterConfig:
 
 
 async def work(directory: Path, port: int, life: int) -> None:
-    """Say each command's name once it is acknowledged, for ever."""
+    """Propose commands indefinitely, and print the name of each command once it is acknowledged."""
     replica = RaftReplica.start(config(directory, port))
 
     async def client(number: int) -> None:

@@ -1,4 +1,4 @@
-"""The journal on disk: what was written comes back, and damage is named."""
+"""The on-disk journal returns the data that was written and reports corruption."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_the_write_ahead_log_has_its_length_before_it_is_used_and_keeps_it(path,
     for number in range(1, 50):
         store.write(Batch(entries=[(b"x" * 1000, number, 1)]))
     assert log.stat().st_size == LOG_BYTES
-    # As kill -9 leaves it, what is behind the last frame included.
+    # Copy the files as kill -9 leaves them, including the bytes after the last frame.
     copies = DataDir(tmp_path / "copy")
     copies.create()
     for file in path.parent.iterdir():
@@ -140,7 +140,7 @@ def test_a_failed_write_is_final(path):
 def test_a_full_disk_is_no_damage_and_what_was_written_before_it_stays(path):
     store = SqliteStore(path)
     store.write(Batch(entries=entries(1, 5, 1)))
-    store._db.execute("PRAGMA max_page_count = 1")  # as if the disk had no room for another page
+    store._db.execute("PRAGMA max_page_count = 1")  # simulates a full disk
     with pytest.raises(DiskFailed, match=naming(path)) as caught:
         store.write(Batch(entries=[(bytes(100_000), 6, 1)]))
     trouble = trouble_behind(caught.value, path)
@@ -184,7 +184,7 @@ def test_the_directory_belongs_to_one_process(tmp_path):
 
 
 class TestOffline:
-    """A log of ten items, a snapshot at the sixth."""
+    """A log of ten items with a snapshot at the sixth item."""
 
     @pytest.fixture
     def data_dir(self, tmp_path, path):

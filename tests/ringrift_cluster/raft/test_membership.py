@@ -1,4 +1,4 @@
-"""G14: who is let near the log, and an empty log that keeps quiet."""
+"""G14: admission of peers to the cluster. A voter with an empty log does not participate until it is admitted."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class TestAnEmptyLog:
     def test_an_acceptance_outlives_the_connection_that_another_one_replaced(self, tmp_path):
         voter = Guarded(tmp_path, join=False)
         voter.greet("b", cluster_id="x1")
-        # Both ends had dialled: the second greeting is answered before the end of the first connection is told.
+        # Both ends dialed, and the second handshake completes before the first connection is reported as closed.
         voter.node.membership.answered(hello("b", cluster="x1"), Welcome("", ""))
         voter.node.disconnected("b")
         voter.node.connected("b")

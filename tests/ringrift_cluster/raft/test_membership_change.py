@@ -1,4 +1,4 @@
-"""Voters that come and go: real voters on loopback."""
+"""Adding and removing real voters on loopback."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Growing(Loopback):
     """A cluster to which voters can be added."""
 
     async def join(self, name: str) -> VoterInfo:
-        """Start a log that joins; returns what names it."""
+        """Start a joining node with an empty log and return its voter identity."""
         address = self.voters.setdefault(name, f"127.0.0.1:{free_ports(1)[0]}")
         config = VoterConfig(
             node_id=name,
@@ -96,7 +96,7 @@ async def test_voters_that_moved_are_found_where_the_settings_say_and_the_log_le
             assert (await cluster.of_leader(partial(RaftReplica.add_voter, voter=now))).index == changed.index
         await cluster.all_count("a", "b", "c")
 
-        # From now on one voter's settings may be as old as they are.
+        # From now on, a voter's configured addresses may be outdated.
         await cluster.stop("c")
         address = cluster.voters["c"]
         cluster.voters = {"a": "127.0.0.1:1", "b": "127.0.0.1:1", "c": address}

@@ -1,4 +1,4 @@
-"""G12, G13: every proposal ends once, with what is certain about it."""
+"""G12 and G13: every proposal completes exactly once, with an outcome that claims only what is certain."""
 
 from __future__ import annotations
 
@@ -149,13 +149,13 @@ class TestOutcomes:
         kept = last - 3
         voter.get("c", AppendEntries(term + 1, 2, kept, term, entries(kept + 1, kept + 1, term + 1)))
         assert voter.lead() > term + 1
-        # The no-op of its new term is second, so the next entry takes the place of the third.
+        # The no-op of the new term is the second entry, so the next entry replaces the third.
         submit("new")
         assert voter.node.journal.last_index == last
         assert [(name, type(a)) for name, a in answers.items()] == [("third", OutcomeUnknown)]
         for _ in range(3):
             voter.acknowledge("b", voter.node.journal.last_index)
-        # The two whose places are taken for certain were proposed again.
+        # The two proposals that were definitely overwritten were proposed again.
         assert {name for name, a in answers.items() if isinstance(a, Proposed)} == {"first", "second", "new"}
         assert voter.node.proposals._in_flight_commands == 0
 

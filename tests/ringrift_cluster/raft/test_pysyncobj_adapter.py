@@ -1,4 +1,4 @@
-"""What we rely on inside pysyncobj exists, and nothing is unpickled."""
+"""The pysyncobj internals that the adapter relies on exist, and no data is unpickled."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""G1 to G4, G8, G10, G11: each with the messages that break pysyncobj as it comes."""
+"""G1 to G4, G8, G10 and G11, each tested with the messages that break unmodified pysyncobj."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A new cluster from what is left of an old one, and from a backup."""
+"""Recovery of a cluster from a surviving voter or from a backup."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ B = VoterInfo("b", "x:1")
 
 
 async def three_with_work(root: Path) -> tuple[Loopback, int]:
-    """A cluster that took some work and ended; the index of the last acknowledged command."""
+    """Run and stop a cluster with some work. Return the cluster and the index of the last acknowledged command."""
     async with Loopback(root) as cluster:
         await cluster.start()
         leader = await cluster.leader()
@@ -47,7 +47,7 @@ def old_cluster(stopped_cluster: tuple[Loopback, int], tmp_path: Path) -> tuple[
 
 
 async def serve_alone(root: Path, name: str, begun: NewCluster) -> None:
-    """The new cluster's one voter leads, holds the work, and takes more."""
+    """Check that the new cluster's only voter becomes leader, has the old work items, and accepts new ones."""
     async with Loopback(root, name) as alone:
         await alone.start()
         leader = await alone.leader()
@@ -79,7 +79,7 @@ class TestRecover:
             recover(tmp_path / "b", VoterInfo("b", cluster.voters["b"]), found)
             await cluster.start()
             for name in "ac":
-                # What the others still have is of the old cluster: it is moved away.
+                # Move the other nodes' Raft data aside, because it belongs to the old cluster.
                 (tmp_path / name / "raft").rename(tmp_path / name / "raft.old")
                 await cluster.of_leader(partial(RaftReplica.add_voter, voter=await cluster.join(name)))
             await cluster.all_count("a", "b", "c")

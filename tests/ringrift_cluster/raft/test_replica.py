@@ -1,4 +1,4 @@
-"""Real voters: threads, sockets, files."""
+"""Tests of voters with real threads, sockets and files."""
 
 from __future__ import annotations
 
@@ -285,7 +285,7 @@ async def test_a_wiped_voter_is_told_and_stops(tmp_path):
 
 @pytest.mark.parametrize("orderly", [False, True], ids=["halts", "stops"])
 async def test_a_disk_that_fails_while_a_voter_closes_keeps_nobody_waiting_for_its_end(tmp_path, orderly):
-    """As when a snapshot ends just when the journal could not be written."""
+    """This happens when a snapshot finishes just as a journal write fails."""
 
     def fail(*_):
         raise DiskFailed("the disk is gone")
@@ -313,7 +313,7 @@ async def test_a_voter_put_back_from_an_older_copy_is_excluded_and_the_status_sa
         first = await leader.propose([add("w1")])
         await until(lambda: others[0].status().applied >= first.index, "it has the first one")
         await cluster.stop(old)
-        # Its mark is as old as its journal, so the voter itself cannot know.
+        # The mark file is as old as the journal, so the voter cannot detect the rollback itself.
         shutil.copytree(tmp_path / old, tmp_path / "copy")
         await cluster.start(old)
         for n in range(5):

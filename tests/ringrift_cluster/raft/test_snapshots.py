@@ -34,7 +34,7 @@ def run_jobs(voter: Guarded) -> None:
 
 
 def source(directory: Path) -> tuple[Guarded, SnapshotFile]:
-    """A voter with a snapshot at 20 and the file."""
+    """Return a voter with a snapshot at index 20, and the snapshot file."""
     voter = Guarded(directory, limits=SMALL)
     voter.follow(term=1, last=20, commit=20)
     files: list[SnapshotFile] = []
@@ -49,7 +49,7 @@ def offer(file: SnapshotFile, term: int = 1) -> OfferSnapshot:
 
 
 def fetch(voter: Guarded, other: Guarded, peer: str = "b", most: int = 1000) -> int:
-    """Carry parts from `other` until nothing is asked any more; returns how many."""
+    """Deliver snapshot parts from `other` until no more are requested. Return the number of parts."""
     for count in range(most):
         asked = voter.take(FetchPart)
         if not asked:
@@ -121,12 +121,12 @@ class TestAnOfferedSnapshot:
         voter.get("b", newer)
         ((_, asked),) = voter.take(FetchPart)
         assert (asked.index, asked.offset) == (file.index, 200)
-        # A part that got lost is asked for again, of the same file.
+        # A lost part is requested again from the same file.
         voter.time.now += 1.5
         voter.get("b", newer)
         ((_, asked),) = voter.take(FetchPart)
         assert (asked.index, asked.offset) == (file.index, 200)
-        # Gone there: the newer one it is.
+        # The source has deleted that file, so the voter switches to the newer snapshot.
         voter.get("b", SnapshotPart(file.index, file.term, 200, b""))
         voter.get("b", newer)
         ((_, asked),) = voter.take(FetchPart)
@@ -270,7 +270,7 @@ class TestALeaderWithACompactedLog:
         assert voter.take(SnapshotPart)[0][1].data
 
     def _compacts_while_c_fetches(self, voter: Guarded) -> int:
-        """Returns the index of the file that c began to fetch."""
+        """Return the index of the snapshot that c started to fetch."""
         voter.get("c", AppendReply(voter.raft.term, 2, False, 1))
         given = voter.take(OfferSnapshot)[0][1]
         voter.get("c", FetchPart(given.index, given.snapshot_term, 0))
@@ -303,7 +303,7 @@ class TestALeaderWithACompactedLog:
 
 class TestASnapshotForFollowers:
     def test_one_that_the_window_does_not_follow_on_is_written_anew(self, tmp_path):
-        # Large entries fill the window by their bytes long before a file is old by its entries.
+        # Large entries reach the window's byte limit long before the entry count makes a snapshot outdated.
         voter = Guarded(tmp_path / "a", limits=RaftLimits(window_entries=10))
         voter.follow(term=1, last=20, commit=20)
         files: list[SnapshotFile] = []
@@ -320,7 +320,7 @@ class TestASnapshotForFollowers:
 
 
 class TestWhatATurnDoesNotWaitFor:
-    """A file may have hundreds of megabytes, and the consensus thread has a heartbeat to keep."""
+    """A snapshot can be hundreds of megabytes, and the consensus thread must keep sending heartbeats."""
 
     def _written(self, voter: Guarded) -> None:
         snapshots.want(voter.node, 0, lambda file: None)
@@ -409,7 +409,7 @@ class TestDisksWithoutRoom:
             assert isinstance(refusal, Stale)
             assert str(DiskTrouble(errno.ENOSPC, tmp_path, "")) in str(refusal)
             assert list(tmp_path.iterdir()) == [], "half a file takes room"
-            # It is not tried again in each turn.
+            # The snapshot is not retried in every turn.
             snapshots.want(voter.node, 0, answers.append)
             assert isinstance(answers.pop(), Stale)
             assert voter.node.take_task() is None

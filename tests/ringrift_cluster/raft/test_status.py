@@ -1,4 +1,4 @@
-"""A voter's log in a quorum loss, a failover and a partition."""
+"""The messages that a voter logs during a quorum loss, a failover and a partition."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Voters under mutual TLS: who is believed to be a voter, and by which name."""
+"""Authentication of voters with mutual TLS."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.pki import Authority
 
 
 class Certified(Loopback):
-    """Voters with a certificate each, and no other secret."""
+    """Voters that each have a certificate and no shared secret."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -37,7 +37,7 @@ async def test_certified_voters_need_no_other_secret(tmp_path: Path) -> None:
 
 
 def stranger(kind: str, cluster: Certified, tmp_path: Path) -> None:
-    """Give voter c something else than its own certificate."""
+    """Replace the certificate of voter c with an invalid one of the given kind."""
     authority = cluster.authority
     match kind:
         case "none at all":
@@ -49,7 +49,7 @@ def stranger(kind: str, cluster: Certified, tmp_path: Path) -> None:
         case "another authority's":
             foreign = Authority(tmp_path / "foreign")
             files = foreign.issue("c")
-            # It believes the cluster's voters (and its own authority, or it would not start); they must not believe it.
+            # Voter c trusts the cluster's CA, and its own CA so that it can start. The other voters must not trust c.
             foreign.ca.write_bytes(foreign.ca.read_bytes() + authority.ca.read_bytes())
             cluster.tls["c"] = Tls(files)
 
@@ -61,7 +61,7 @@ async def test_whoever_shows_another_certificate_than_its_own_as_a_voter_stays_o
         await cluster.start()
         leader = await cluster.leader()
         assert (await leader.propose([add("w1")])).index > 0
-        # The one whose id sorts first dials, so a and b dial c.
+        # The voter with the lower ID dials, so a and b dial c.
         refusals = cluster.running["a"].counters.refusals
         if kind in ("a node's", "another voter's"):
             await until(lambda: refusals["wrong_certificate"] > 2, "c to be refused for its certificate")
@@ -83,7 +83,7 @@ async def test_a_new_certificate_counts_for_new_links_and_the_old_ones_stay_up(t
         await cluster.stop("b")
         await cluster.start("b")
         await until(lambda: cluster.running["b"].status().ready, "b to be back under a's new certificate")
-        # One that the others would refuse is not taken: the voter goes on under the one it has.
+        # The voter ignores a certificate that its peers would reject, and keeps its current certificate.
         assert not cluster.tls["a"].complaint
         refused = cluster.authority.files("a", cluster.authority.make("a", voter=False))
         cluster.tls["a"].refresh()
@@ -99,7 +99,7 @@ async def test_the_links_of_a_voter_whose_certificate_is_revoked_end_until_it_ha
         await cluster.start()
         await cluster.others()
         cluster.authority.revoke("c")
-        # Its own operator may keep the list from it: what counts is what the others know.
+        # The revoked voter may never receive the revocation list, so only its peers get the list.
         for name in "ab":
             cluster.tls[name].refresh()
         links = {name: voter._thread._transport._links for name, voter in cluster.running.items()}
@@ -115,7 +115,7 @@ async def test_the_links_of_a_voter_whose_certificate_is_revoked_end_until_it_ha
 
 
 class Moving(Certified):
-    """Voters that know each other by a secret and come to have certificates, each at its own time."""
+    """Voters that start with a shared secret and migrate to certificates one at a time."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -129,7 +129,7 @@ class Moving(Certified):
         return replace(plain, server_tls=tls.link_server, client_tls=tls.link_client)
 
     def sealed(self) -> dict[str, set[bool]]:
-        """Whether each voter's links are under TLS."""
+        """Return whether each voter's connections use TLS."""
         return {
             name: {
                 link.writer.get_extra_info("ssl_object") is not None
@@ -166,7 +166,7 @@ async def test_voters_move_to_tls_one_after_the_other_and_commit_all_the_while(t
                 if (stage, name) == ("both", "c"):
                     assert cluster.sealed() == {"a": {False}, "b": {False}, "c": {False}}
             if stage == "both":
-                # Links that both ends can have under TLS are.
+                # A connection uses TLS whenever both ends support it.
                 await until(lambda: cluster.sealed()["b"] == {True}, "the links of b to be under TLS")
         await cluster.others()
         assert cluster.sealed() == {"a": {True}, "b": {True}, "c": {True}}

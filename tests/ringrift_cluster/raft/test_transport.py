@@ -1,4 +1,4 @@
-"""Whoever is not a voter with the secret gets nothing, costs little, and is counted."""
+"""Peers without the voters' secret are rejected and counted, receive no data, and use few resources."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.ringrift_cluster.raft.loopback import free_ports, until
 
 
 class House:
-    """The voter behind a transport."""
+    """A stand-in for the voter that uses a transport."""
 
     def __init__(self, name: str, refuse: str = "") -> None:
         self.name = name

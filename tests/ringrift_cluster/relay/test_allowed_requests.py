@@ -1,4 +1,4 @@
-"""What passes through a channel, against everything that the face offers."""
+"""The allowlist of relayed requests, checked against all API endpoints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which voter a follower has its channel to."""
+"""How a follower chooses the voter for its relay channel."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ URLS = {"a": "http://a", "b": "http://b"}
 
 
 class Held(httpx.AsyncByteStream):
-    """A channel that a voter holds: a beat, then nothing until it is closed."""
+    """A relay channel that sends one heartbeat and then stays idle until it is closed."""
 
     async def __aiter__(self) -> Any:
         yield BEAT
@@ -63,7 +63,7 @@ async def test_a_channel_that_moves_makes_a_pause_each_time(monkeypatch: pytest.
     async def answer(request: httpx.Request) -> httpx.Response:
         asked.append(request.url.host)
         assert len(asked) < 5, "it spins"
-        # By the time of its first beat the other one is better, always.
+        # By the time of the first heartbeat, the other voter is always the preferred one.
         voters.source = "b" if request.url.host == "a" else "a"
         return httpx.Response(200, stream=Held())
 

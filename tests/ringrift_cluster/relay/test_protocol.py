@@ -1,4 +1,4 @@
-"""The bytes of a channel, from ends that keep to the rules and from ends that do not."""
+"""The wire format of a relay channel, with valid and invalid input."""
 
 from __future__ import annotations
 

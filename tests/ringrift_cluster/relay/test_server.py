@@ -1,4 +1,4 @@
-"""A voter's end of the channels, with nodes that answer, fall silent, lie, and leave."""
+"""The voter side of relay channels, with nodes that respond, hang, send invalid data or disconnect."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def tunnel(monkeypatch: pytest.MonkeyPatch) -> TunnelServer:
 
 
 class Node:
-    """A follower by hand: its channel, and the body of each answer as ASGI messages."""
+    """A follower that the test drives: its channel, and the body of each response as ASGI messages."""
 
     def __init__(self, tunnel: TunnelServer, name: str = "n1") -> None:
         self.tunnel = tunnel

@@ -65,7 +65,7 @@ async def test_a_damaged_own_snapshot_costs_a_new_one_and_nothing_else(tmp_path:
 
 
 def _tamper(cluster: Cluster, host: str) -> None:
-    """From now on this voter's state differs from what its entries say."""
+    """Make this voter's state diverge from its log entries."""
     voter = cluster.voters[host]
     voter.machine.chain = bytes(32)
 
@@ -111,7 +111,7 @@ async def test_an_index_that_belongs_to_no_entry_of_ours_is_reached_too(tmp_path
         await caught_up(replica, cluster)
         status = cluster.leader.status()
         for voter in cluster.voters.values():
-            # A no-op was committed: applied moves, the machine does not.
+            # Simulate a committed no-op: the applied index advances, but the state machine does not.
             voter.status = lambda v=voter: replace(  # type: ignore[method-assign]
                 type(v).status(v), applied=status.applied + 1, commit=status.applied + 1
             )
@@ -136,7 +136,7 @@ async def test_a_newer_feature_level_turns_an_older_release_read_only(
         with pytest.raises(ReadOnly, match=naming(said)):
             await replica.propose([item("w2")])
         assert (await replica.read(lambda s: list(s.work), consistency=Consistency.LINEARIZABLE)).value == ["w1"]
-        # It still applies what is decided, so the leases of what it runs may go on.
+        # The follower still applies committed entries, so its job leases can be renewed.
         assert await replica.record(Beat("f1", 7)) > 0
 
 
@@ -168,7 +168,7 @@ async def test_an_entry_that_cannot_be_read_at_its_own_level_halts_the_follower(
 
 
 async def no_heartbeat_is_acknowledged(cluster: Cluster, replica: FollowerReplica, why: str | None) -> None:
-    """For a follower that stands still: it must not look alive and well to the cluster."""
+    """Check that a stalled follower does not appear healthy to the cluster."""
     with pytest.raises(Halted, match=naming(why)):
         await replica.record(Beat("f1", 7))
     assert not any(v.beats for v in cluster.voters.values())

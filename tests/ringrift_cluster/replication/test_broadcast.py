@@ -14,12 +14,12 @@ from tests.support.desk import Desk, Words
 from tests.support.following import eventually
 
 BEAT_S = 0.02
-#: no beat comes between
+#: A heartbeat interval long enough that no heartbeat is sent during a test.
 NEVER_S = 60.0
 
 
 async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> list[Words]:
-    """So many followers that have everything and stand together."""
+    """Open `count` follower streams that are caught up and share the broadcast."""
     made = [await stack.enter_async_context(desk.listening()) for _ in range(count)]
     for words in made:
         await words.next()
@@ -70,7 +70,7 @@ async def test_a_burst_reaches_a_crowd_as_one_message_that_was_made_once(
 
 async def test_few_are_told_at_once_and_a_crowd_after_its_moment(tmp_path: Path) -> None:
 
-    # The second crowd joins the first: both are counted.
+    # The second group of followers joins the first, and both groups are counted.
     async def crowd(stack: AsyncExitStack, desk: Desk, count: int) -> None:
         for _ in range(count):
             await stack.enter_async_context(desk.listening(*_newest(desk)))
@@ -130,7 +130,7 @@ async def test_a_follower_that_is_ahead_of_its_voter_is_told_so_until_the_voter_
         assert await words.entries(1) == [4]
     async with desk.listening(9, "11" * 32) as words:
         await words.next()
-        # The others are not kept from anything by one that is ahead.
+        # A follower that is ahead does not delay the other followers.
         async with desk.listening(4, desk.chain_at(4)) as others:
             await others.next()
             desk.commit("w5")
@@ -160,7 +160,7 @@ async def test_a_slow_reader_goes_on_alone_and_gets_everything_while_nothing_pil
         assert len(await quick.entries(1000)) == 1000
         assert slow.pipe._unread <= held + 2 * protocol.PIECE_BYTES
         assert await slow.entries(count + 1000) == list(range(1, count + 1001))
-        # Having everything, it stands with the others again.
+        # Once it has caught up, the slow reader rejoins the shared broadcast.
         await eventually(lambda: len(desk.router._broadcast._together) == 2)
 
 
@@ -198,7 +198,7 @@ async def test_a_stream_ends_when_its_reason_to_go_on_is_over(tmp_path: Path, wh
             case "cluster":
                 desk.voter.pretend(cluster_id="newer")
             case "history":
-                # A snapshot took the place of what was there.
+                # Simulate a snapshot that replaces the log.
                 desk.voter.window.restart(500)
         assert all(not batch.frames for batch in await words.rest())
         await eventually(lambda: desk.router.streams == 0)

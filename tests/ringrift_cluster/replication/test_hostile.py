@@ -1,4 +1,4 @@
-"""A follower's voters may be broken or bad: a named error, and bounded memory."""
+"""A faulty or malicious voter causes a specific error in the follower and cannot exhaust its memory."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def trickle(begin: bytes = b"x") -> AsyncIterator[bytes]:
     yield begin
     while True:
         yield b"x"
-        await asyncio.sleep(0.01)  # what makes it a trickle
+        await asyncio.sleep(0.01)  # slows the response to a trickle
 
 
 def asking(answer: Callable[[httpx.Request], httpx.Response]) -> VoterClient:
@@ -124,7 +124,7 @@ def test_an_answer_is_not_unpacked() -> None:
 
     def answer(request: httpx.Request) -> httpx.Response:
         asked.append(request.headers["accept-encoding"])
-        # Unpacked, this is an empty stream, which is valid.
+        # If decompressed, this body would be a valid empty stream.
         return httpx.Response(200, headers={"content-encoding": "gzip"}, stream=httpx.ByteStream(gzip.compress(b"")))
 
     with pytest.raises(VoterFailed):

@@ -76,7 +76,7 @@ async def test_followers_beyond_the_bound_are_sent_elsewhere(tmp_path: Path) -> 
         refused = await desk.ask(seconds=10)
         assert (refused.status_code, refused.headers["retry-after"]) == (429, "1")
         assert refused.json()["code"] == "busy"
-        # One message is no stream.
+        # A request for a single message does not count as a stream.
         assert len((await desk.message()).frames) == 1
     await eventually(lambda: desk.router.streams == 0)
     async with desk.listening() as words:
@@ -138,7 +138,7 @@ async def test_closing_lets_go_of_the_voter_and_of_everyone_who_listens(tmp_path
         assert await words.rest() == []
         assert await others.rest() == []
         assert not desk.voter.window._subscribers
-        # A stream that is asked for later is one message, and nothing subscribes again.
+        # A stream requested after closing returns one message and creates no subscription.
         async with desk.listening() as late:
             assert len((await late.next()).frames) == 1
             assert await late.rest() == []

@@ -27,7 +27,7 @@ ZERO = "00" * 32
 @contextlib.asynccontextmanager
 async def served(services: Services, limits: ConnectionLimits = ConnectionLimits()) -> AsyncIterator[int]:
     listener = socket.socket()
-    # What nobody reads is to pile up here, not in the kernel.
+    # Use a small send buffer so that unread data accumulates in the process instead of the kernel.
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     listener.bind(("127.0.0.1", 0))
     server = http_server(services, Connections(limits), None)
@@ -86,7 +86,7 @@ async def test_a_reader_that_reads_nothing_is_cut_and_holds_little_until_then(tm
                 count += sum(len(batch.frames) for batch in messages.take(chunk))
                 if count == 4_000:
                     break
-            # The others got everything while it was held up, and then it was cut.
+            # The other readers received all entries while this reader was stalled. It is then disconnected.
             async with asyncio.timeout(10):
                 while router.streams > 1:  # type: ignore[union-attr]
                     await asyncio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""Certificates: what they say, and how a running node takes new ones into use."""
+"""Certificate contents, and certificate reloading in a running node."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_what_cannot_be_certified_is_refused_in_a_sentence() -> None:
 
 
 def shakes_hands(trusted: bytes, server: KeyPair, host: str, folder: Path) -> bool:
-    """Whether a client that trusts an authority takes a server for a host."""
+    """Return whether a client that trusts the given CA accepts the server's certificate for `host`."""
     file = folder / "server.pem"
     file.write_bytes(server.cert + server.key)
     there = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -456,7 +456,7 @@ def test_the_list_of_an_authority_that_was_taken_out_keeps_no_node_from_its_work
 def test_lists_of_several_authorities_stand_in_one_file_and_that_of_one_that_left_means_nothing(
     authority: Authority, tmp_path: Path
 ) -> None:
-    # Both authorities have one name: keys tell them apart.
+    # Both CAs have the same name and differ only in their keys.
     other = Authority(tmp_path / "other")
     files = authority.issue("v1")
     authority.issue("v2"), other.issue("v3")

@@ -35,7 +35,7 @@ linux_fcntl, linux_fsync = fcntl.fcntl, os.fsync
 
 
 def is_called_by_product() -> bool:
-    """Tell the product from tests and from libraries such as psutil, which have their own code for macOS."""
+    """Return whether the caller is product code. Tests and libraries such as psutil have their own macOS code."""
     frame = sys._getframe(2)
     while frame is not None:
         file = frame.f_code.co_filename
