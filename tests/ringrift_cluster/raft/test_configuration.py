@@ -335,7 +335,7 @@ class TestTheLogOfAVoter:
         joins.node.membership.answered(hello("a", configured=2), Welcome(reason, "a knows d by an older list"))
         joins.turn()
         assert joins.node.status.role == "voter"
-        # A list that is no older than its own is another matter.
+        # A rejection based on a voter list at least as new as the node's own list does stop the node.
         with pytest.raises((Removed, DiskLost)):
             joins.node.membership.answered(hello("a", configured=3), Welcome(reason, "a knows d by this list"))
             joins.turn()
