@@ -1,4 +1,4 @@
-"""What every test of this tree lives with."""
+"""Hooks and fixtures shared by all tests."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ import pytest
 
 pytest_plugins = ["pytester", "tests.support.selection"]
 
-#: what runs longest: clusters of processes, and hours of virtual time
+#: The slowest tests: multi-process clusters and simulations of hours of virtual time.
 LONGEST = ("tests/cluster/", "tests/simulation/", "tests/fleet/", "tests/dashboard/")
-#: how long an asynchronous test may take on a busy machine
+#: Timeout for an asynchronous test, allowing for a busy machine.
 LIMIT_S = 120.0
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Put the longest files first: begun last, one of them would keep `make test` waiting with a core idle."""
+    """Run the slowest files first; started last, they would prolong `make test` while a core is idle."""
     items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """Keep what was imported and collected out of the collector's way.
+    """Exclude the imported modules and collected tests from garbage collection.
 
-    Looking through it again and again holds every thread of a worker up for a third of a second at a time, which is
-    as long as the election timeout of voters that run inside one.
+    Each scan of these objects blocks all threads of a test worker for a third of a second, which equals the election
+    timeout of in-process voters.
     """
     gc.collect()
     gc.freeze()
@@ -38,7 +38,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, object]:
-    """End an asynchronous test that waits for what never comes."""
+    """Apply a timeout to each asynchronous test."""
     test = pyfuncitem.obj
     if iscoroutinefunction(test):
 
@@ -53,7 +53,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, object, o
 
 @pytest.fixture(autouse=True, scope="session")
 def no_own_cluster() -> Iterator[None]:
-    """Keep commands from the cluster of whoever runs the tests."""
+    """Prevent commands from connecting to the cluster of the user who runs the tests."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("RINGRIFT_HOME", os.devnull)
         yield
@@ -61,7 +61,7 @@ def no_own_cluster() -> Iterator[None]:
 
 @pytest.fixture(autouse=True, scope="session")
 def public_authorities_read_once() -> Iterator[None]:
-    """Share them between the HTTP clients of all tests: to read them takes longer than most requests."""
+    """Share the public CA certificates among all HTTP clients, because loading them takes longer than most requests."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ssl, "create_default_context", cache(ssl.create_default_context))
         yield
@@ -69,5 +69,5 @@ def public_authorities_read_once() -> Iterator[None]:
 
 @pytest.fixture
 def anyio_backend() -> str:
-    """The event loop of every asynchronous test: the one that nodes run in."""
+    """Run asynchronous tests on the same event loop implementation as nodes."""
     return "asyncio"

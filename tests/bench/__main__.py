@@ -1,9 +1,11 @@
-"""`make bench`: ours and the anchors in one run, and the table that compares them. Ten minutes.
+"""Runs `make bench`: measures this project and the reference systems in one run and compares them. Takes 10 minutes.
 
-python -m tests.bench [PART ...]
-parts of a results: etcd propose cluster postgres failover feed heartbeats
-by name only, each with a table of its own: state_machine api_requests executor selfplay million transfers dashboard
-growth aged_state placing answers
+    python -m tests.bench [PART ...]
+
+Default parts: etcd propose cluster postgres failover feed heartbeats
+
+Parts that run only when named, each with its own table: state_machine api_requests executor selfplay million transfers
+dashboard growth aged_state placing answers
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ def main() -> None:
         try:
             part.run(results)
         except AssertionError as error:
-            # One part that fails on a busy machine does not take the figures of the others with it.
+            # If a part fails on a busy machine, still report the results of the other parts.
             results.not_measured(f"{name} failed: {error}")
     if results.figures:
         print(f"\n{results.table()}")

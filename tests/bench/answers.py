@@ -1,8 +1,8 @@
-"""How long people wait for a model of the built-in games: the answers to a move, on one core.
+"""Measures how long a model of a built-in game takes to respond to a human move, on one core.
 
-python -m tests.bench.answers [CONFIG ...]
+    python -m tests.bench.answers [CONFIG ...]
 
-In CPU time, which on an idle core is the time that they wait. The nets have the sizes of a GPU fleet.
+Times are CPU time, which equals the waiting time on an idle core. The networks have the sizes used on a GPU fleet.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def main() -> None:
         opponent, moves, seconds = ModelPlayer(game, network, time.process_time), list[str](), list[float]()
         for _ in range(ROUNDS):
             began = time.process_time()
-            # The models of all others move, and the position of the person is looked at.
+            # The model moves for every opponent and then evaluates the human player's position.
             for _ in range(game.players):
                 turn = opponent.turn(moves)
                 moves.append(turn.choice or "1")

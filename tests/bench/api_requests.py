@@ -127,7 +127,7 @@ def main() -> None:
     parser.add_argument("--connections", type=int, nargs="*", default=[1, 16, 64])
     parser.add_argument("--batch", type=int, default=100)
     options = parser.parse_args()
-    # TCP named outright: asyncio turns Nagle's algorithm off only on sockets that say so.
+    # Specify TCP explicitly: asyncio disables Nagle's algorithm only on sockets created with IPPROTO_TCP.
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     listener.bind(("127.0.0.1", 0))
     listener.listen(1024)

@@ -1,14 +1,15 @@
-"""What branches and populations conclude from recorded runs of Connect Four.
+"""Evaluates branch comparisons and population-based training on recorded Connect Four runs.
 
-python -m tests.bench.branches record DIR    # two runs at a time, on two cores 100 minutes
-python -m tests.bench.branches read DIR
+    python -m tests.bench.branches record DIR    # two runs at a time; 100 minutes on two cores
+    python -m tests.bench.branches read DIR
 
-Each run has ten minutes of CPU time of one core (see learning.py): the usual learning rate eight times, one ten times
-too high and one ten times too low four times each, and four populations that look for the best rate between these two.
-The models of the last quarter of each run meet, by their bare policy as in the demo's tests.
+Each run gets 10 minutes of CPU time on one core (see learning.py). There are 8 runs with the usual learning rate, 4
+with a rate 10 times too high, 4 with a rate 10 times too low, and 4 populations that search between those two rates.
+The models from the last quarter of each run play each other without search, as in the demo's gating matches.
 
-For every choice of three runs a side, `read` says how often the product's comparison finds the high rate worse, and how
-often it calls equal settings different. Then it compares the populations with the single runs.
+Over all selections of three runs per side, `read` reports how often the branch comparison rates the high learning rate
+as worse, and how often it reports a difference between equal settings. It then compares the populations with the single
+runs.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ from ringrift_cluster.controllers.experiments.comparison import LAST_PART, compa
 from tests.bench import matches, strength
 
 MINUTES = 10
-RATES = {"usual": (0.004, 8), "high": (0.04, 4), "low": (0.0004, 4)}  # and how many runs have them
+RATES = {"usual": (0.004, 8), "high": (0.04, 4), "low": (0.0004, 4)}  # Learning rate and number of runs.
 POPULATIONS = 4
-RUNS = 3  # a side
-OPPONENTS, GROUPS = 8, 40  # of each model; a group is two games
+RUNS = 3  # Runs per side of a comparison.
+OPPONENTS, GROUPS = 8, 40  # Per model; a group is two games.
 
 
 def record(folder: Path, at_once: int) -> None:
-    """Do the runs that the folder lacks, some of each kind first."""
+    """Perform the runs that are missing from the folder, starting with some of each kind."""
     runs = [
         (n, name, ["tests.bench.learning", f"--set=learning_rate={rate}"])
         for name, (rate, count) in RATES.items()
@@ -62,7 +63,7 @@ def record(folder: Path, at_once: int) -> None:
 
 
 def read(folder: Path) -> None:
-    """Print what follows from the runs that are there."""
+    """Print the analysis of the recorded runs."""
     since = 60 * MINUTES * (1 - LAST_PART)
     runs = {run: sorted(run.glob("*.pt")) for run in sorted(folder.iterdir()) if not run.suffix}
     elo = _ratings([model for models in runs.values() for model in models if int(model.stem) >= since])
@@ -99,7 +100,7 @@ def _share(verdicts: Sequence[str], *wanted: str) -> str:
 
 
 def _ratings(models: Iterable[Path]) -> dict[Path, float]:
-    """The Elo of each model, from games against some of those of other runs."""
+    """Return each model's Elo rating, from games against a sample of the models of other runs."""
     game = games.load(strength.CONFIG)
     chosen = argparse.Namespace(device="cpu", threads=1)
     nets = {model: players.network(model, game, chosen) for model in models}

@@ -1,9 +1,10 @@
-"""A real cluster over HTTP: single adds at several depths, and full cycles (add, claim, complete) in batches.
+"""Benchmarks a real cluster over HTTP: single adds at several concurrency levels, and batched add-claim-complete
+cycles.
 
     python -m tests.bench cluster
 
-Three voter processes as `ringrift-node serve` starts them; the load comes from this process, on the same cores. Every
-acknowledged command is on disk on a majority.
+Three voter processes run as under `ringrift-node serve`. This process generates the load on the same cores. Every
+acknowledged command is on disk on a majority of the voters.
 """
 
 from __future__ import annotations
@@ -28,14 +29,14 @@ from tests.support.cluster import TestCluster
 
 DEPTHS = (1, 64)
 BATCH = 100
-#: connections that cycle at the same time
+#: Number of connections that run cycles concurrently.
 CYCLERS = 8
 _numbers = itertools.count()
 _json = msgspec.json.encode
 
 
 def item(work_type: str = "") -> dict[str, object]:
-    """About 200 bytes; types vary so that no queue of one class fills up."""
+    """Return a work item of about 200 bytes. Work types vary so that no single queue fills up."""
     number = next(_numbers)
     params = {"model": "x" * 100, "seed": str(number)}
     return {"work_id": f"b{number}", "work_type": work_type or f"kind{number % 500}", "params": params}
@@ -46,7 +47,7 @@ def single_adds(_: int) -> Step:
 
 
 def cycles(number: int) -> Step:
-    """A worker that adds a hundred items, claims them and completes them, again and again."""
+    """Return a client that repeatedly adds, claims and completes 100 items."""
     steps = itertools.cycle(("add", "claim", "complete"))
 
     def step(answer: bytes | None) -> bytes:
@@ -66,7 +67,7 @@ def cycles(number: int) -> Step:
 
 @contextlib.contextmanager
 def voters() -> Iterator[TestCluster]:
-    """Three voters, without a bound on what may wait and on how many peers there are."""
+    """Start three voters with no limit on pending work or on the number of nodes."""
     with tempfile.TemporaryDirectory() as folder:
         cluster = TestCluster(Path(folder), voters=3, followers=0)
         try:
@@ -80,7 +81,7 @@ def voters() -> Iterator[TestCluster]:
 
 
 def take_stalls(results: Results, cluster: TestCluster) -> None:
-    """The longest stalls since each voter began, from its metrics."""
+    """Record each voter's longest stalls since startup, as reported by its metrics."""
     names = {
         "ringrift_raft_stall_max_seconds": "stall.consensus_ms",
         "ringrift_http_loop_stall_max_seconds": "stall.http_ms",
@@ -93,16 +94,16 @@ def take_stalls(results: Results, cluster: TestCluster) -> None:
 
 
 def cpu_s(cluster: TestCluster) -> dict[str, float]:
-    """CPU seconds that each voter's process has used."""
+    """Return the CPU seconds used by each voter process."""
     return {
         node.name: sum(psutil.Process(node.process.pid).cpu_times()[:2]) for node in cluster.living() if node.process
     }
 
 
 def measured(cluster: TestCluster, depth: int, seconds: float, steps: Callable[[int], Step], each: int) -> list[float]:
-    """The latencies of a closed loop; prints the CPU time that one operation took at the leader and at another voter.
+    """Run a closed loop and return its latencies. Print the CPU time per operation on the leader and on another voter.
 
-    On a busy machine the CPU time says more than the rate. `each` is the operations in one request.
+    On a busy machine, CPU time is more informative than throughput. `each` is the number of operations per request.
     """
     leader = cluster.leader()
     asyncio.run(closed_loop([leader.port], min(depth, 16), 0.5, steps))

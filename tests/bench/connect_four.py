@@ -1,11 +1,11 @@
-"""An exact Connect Four solver, and positions that it has solved.
+"""An exact Connect Four solver and a set of solved positions.
 
-Alpha-beta on bitboards: a board is a number with seven bits a column, its lowest bit the floor and its highest one
-always empty, so that lines are found by shifts. ``own`` are the discs of the mover, ``other`` those of the opponent. A
-position with twelve discs takes a second or so, some take a minute.
+The solver uses alpha-beta search on bitboards. A board is an integer with seven bits per column. The lowest bit is the
+bottom cell and the highest is always empty, so lines can be found with shifts. ``own`` holds the discs of the player to
+move and ``other`` those of the opponent. A position with 12 discs takes about a second; some take a minute.
 
-``python -m tests.bench.connect_four`` writes ``connect_four.txt`` again: 300 positions after 12 to 20 random plies in
-which nobody can win at once and not every move is right, each with its plies and its best moves.
+``python -m tests.bench.connect_four`` regenerates ``connect_four.txt``: 300 positions, each with its plies and best
+moves. Each position follows 12 to 20 random plies, has no immediate win, and has at least one suboptimal move.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ COLUMN = HEIGHT + 1
 FLOOR = sum(1 << COLUMN * column for column in range(WIDTH))
 BOARD = FLOOR * ((1 << HEIGHT) - 1)
 COLUMNS = tuple(((1 << HEIGHT) - 1) << COLUMN * column for column in range(WIDTH))
-#: the middle first: most lines pass through it
+#: Center columns first, because most lines pass through them.
 ORDER = (3, 2, 4, 1, 5, 0, 6)
 SOLVED = Path(__file__).with_suffix(".txt")
 FEWEST_PLIES, MOST_PLIES = 12, 20
 
 
 def completing(own: int, taken: int) -> int:
-    """The empty cells that complete a line of ``own``, whether a disc can be there at once or not."""
+    """Return the empty cells that complete a line of ``own``, whether or not they are playable now."""
     found = own << 1 & own << 2 & own << 3
     for step in (COLUMN - 1, COLUMN, COLUMN + 1):
         pair = own << step & own << 2 * step
@@ -37,21 +37,21 @@ def completing(own: int, taken: int) -> int:
 
 
 def landing(taken: int) -> int:
-    """The cells where the next disc of each column lands."""
+    """Return the cell in which the next disc of each column lands."""
     return taken + FLOOR & BOARD
 
 
 class Solver:
-    """Answers one question: does the mover reach at least this much? 1 is a win, 0 a draw.
+    """Decides whether the player to move can achieve at least a given value (1 for a win, 0 for a draw).
 
-    Questions with two answers cut off more than a search for the value, and one solver remembers its answers.
+    A yes/no search prunes more than a search for the exact value. Each solver caches its results.
     """
 
     def __init__(self) -> None:
         self._answers: dict[int, bool] = {}
 
     def best_moves(self, own: int, other: int) -> set[int]:
-        """The columns that keep the value of an unfinished position."""
+        """Return the columns that preserve the value of an unfinished position."""
         taken = own | other
         discs = {column: disc for column in ORDER if (disc := landing(taken) & COLUMNS[column])}
         wins = {column for column, disc in discs.items() if disc & completing(own, taken)}
@@ -61,12 +61,12 @@ class Solver:
         return set(discs)
 
     def reaches(self, own: int, other: int, least: int) -> bool:
-        """Whether the mover can win (``least`` 1), or draw at least (0), when the last ply did not end the game."""
+        """Return whether the player to move can win (``least`` 1) or at least draw (0). The game must not be over."""
         taken = own | other
         return bool(completing(own, taken) & landing(taken)) or self._reaches(own, other, least)
 
     def _reaches(self, own: int, other: int, least: int) -> bool:
-        """The same where the mover cannot win at once."""
+        """Evaluate `reaches` for a position in which the player to move has no immediate win."""
         taken = own | other
         if taken == BOARD:
             return not least
@@ -75,7 +75,7 @@ class Solver:
             if forced & forced - 1:
                 return False
             cells = forced
-        # A disc below a threat would open it.
+        # A disc directly below an opponent's threat would make that cell playable.
         cells &= ~(threats >> 1)
         name = own + taken << 1 | least
         if (known := self._answers.get(name)) is not None:
@@ -91,7 +91,7 @@ class Solver:
 
 
 def after(plies: Iterable[int]) -> tuple[int, int]:
-    """The discs of the mover and of the opponent after these columns were played."""
+    """Return the discs of the player to move and of the opponent after the given columns are played."""
     own = other = 0
     for column in plies:
         own, other = other, own | landing(own | other) & COLUMNS[column]
@@ -99,7 +99,7 @@ def after(plies: Iterable[int]) -> tuple[int, int]:
 
 
 def random_positions(seed: int) -> Iterator[list[int]]:
-    """Plies of random games in which nobody has won or can win at once."""
+    """Yield the plies of random games in which neither player has won or can win immediately."""
     generator = random.Random(seed)
     while True:
         plies: list[int] = []
@@ -118,7 +118,7 @@ def random_positions(seed: int) -> Iterator[list[int]]:
 
 
 def solved() -> list[tuple[list[int], set[int]]]:
-    """The plies and best moves of each position in the file."""
+    """Return the plies and best moves of each position in `connect_four.txt`."""
     rows = [line.split() for line in SOLVED.read_text().splitlines()]
     return [([int(c) for c in plies], {int(c) for c in best}) for plies, best in rows]
 

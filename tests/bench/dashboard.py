@@ -1,9 +1,10 @@
-"""What open pages of the dashboard cost a voter.
+"""Measures the load that open dashboards put on a voter.
 
     python -m tests.bench dashboard
 
-A real browser keeps one page open for a minute; what it asked for is then asked for by many at once, each from another
-moment on. The cluster has 40 machines that take work and never begin it, so there are events all the time.
+A real browser keeps the dashboard open for one minute. Many concurrent clients then replay its requests, each from a
+different offset. The cluster has 40 machines that accept work but never start it, which produces a steady stream of
+events.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ def populate(voter: NodeProcess) -> None:
 
 
 def watch(url: str, seconds: float) -> tuple[Requests, int]:
-    """What a page asks for, and the size of its files."""
+    """Return the requests that an open dashboard makes and the size of its static files."""
     with new_browser() as browser:
         browser.get(url)
         threading.Event().wait(seconds)

@@ -1,9 +1,9 @@
-"""The anchor of the log: three etcd servers on loopback, with their fsync, under the same loads.
+"""Reference benchmark for the Raft log: three etcd servers on loopback, with fsync, under the same loads.
 
     python -m tests.bench etcd
 
-The client is ours: gRPC puts written straight onto HTTP/2, in one Python process, a callback each. It costs a
-fraction of a client library, so on a machine whose cores all share it etcd looks better here than through one.
+A custom client writes gRPC puts directly to HTTP/2 from one Python process, with one callback per put. It uses a
+fraction of the CPU time of a client library, so on shared cores etcd performs better here than through a library.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.bench.results import Results
 from tests.support.cluster import eventually, free_ports
 
 DEPTHS = (1, 64, 512)
-#: connections that share what is in flight
+#: Number of connections that share the in-flight requests.
 CONNECTIONS = 8
 VALUE = b"x" * 160
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -36,7 +36,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 
 def literal(prefix: bytes, value: bytes) -> bytes:
-    """A header that enters no table (RFC 7541, 6.2.2)."""
+    """Encode an HPACK literal header field without indexing (RFC 7541, 6.2.2)."""
     return prefix + bytes((len(value),)) + value
 
 
@@ -83,14 +83,14 @@ class GrpcPuts(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        # No header table to keep in step, and room for every answer there will be.
+        # Disable the dynamic header table and make the flow-control window large enough for all responses.
         settings = b"\x00\x01\x00\x00\x00\x00"
         hello = _PREFACE + frame(_SETTINGS, 0, 0, settings) + frame(_WINDOW, 0, 0, (2**31 - 65_536).to_bytes(4, "big"))
         self._waiting = self._depth
         transport.write(hello + self._puts())
 
     def _puts(self) -> bytes:
-        """As many new puts as are wanted and fit into the window."""
+        """Encode as many new puts as the target depth and the flow-control window allow."""
         out = b""
         now = time.perf_counter()
         while self._waiting and now < self._deadline:
@@ -136,7 +136,7 @@ class GrpcPuts(asyncio.Protocol):
         if kind in (_DATA, _HEADERS) and flags & 1:
             sent_at, answered = self._under_way.pop(stream)
             if not answered:
-                # Trailers alone: an error. Its text is Huffman-coded and nobody here can read it.
+                # A trailers-only response is an error. Its text is Huffman-coded, which this client cannot decode.
                 self._end("etcd refused a put")
             self._times.append(time.perf_counter() - sent_at)
             self._waiting += 1
@@ -169,7 +169,7 @@ async def puts(port: int, in_flight: int, seconds: float) -> list[float]:
 
 
 class EtcdCluster:
-    """Three servers with the defaults of the package."""
+    """Three etcd servers with the default configuration."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -194,7 +194,7 @@ class EtcdCluster:
             )
 
     def leader(self) -> str:
-        """Who leads, once every server knows."""
+        """Return the leader's name once every server knows it."""
 
         def look() -> str | None:
             seen = {}
@@ -213,19 +213,19 @@ class EtcdCluster:
 
 
 def put_request() -> bytes:
-    """A put for the JSON gateway, which serves where a whole connection is made for one write."""
+    """Return a put request for the JSON gateway, for measurements that open a new connection per write."""
     from tests.bench.wire import post
 
     return post("/v3/kv/put", b'{"key":"YmVuY2g=","value":"YmVuY2g="}')
 
 
 def run(results: Results, seconds: float = 4.0) -> None:
-    """Puts at every depth."""
+    """Measure puts at each concurrency level."""
     with_servers(results, lambda servers: _puts(results, servers, seconds))
 
 
 def with_servers(results: Results, use: Callable[[EtcdCluster], None]) -> None:
-    """Start three servers for `use`; say so when there is no etcd."""
+    """Start three servers and call `use`, or report that etcd is not installed."""
     if shutil.which("etcd") is None:
         results.not_measured("etcd is not installed (Debian: etcd-server)")
         return

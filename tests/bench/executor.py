@@ -1,11 +1,15 @@
-"""Figures of the executor on this machine: python -m tests.bench.executor [--starts N] [--jobs N]
+"""Benchmarks the executor on this machine: python -m tests.bench.executor [--starts N] [--jobs N]
 
-start        from the committed placement to the running shim, and to its program's start
-interpreter  what an empty Python program takes at the same time, and a shim that finds nothing to keep: a start
-             contains the second once
-pass         one reconcile pass over many jobs that need nothing
-adoption     from a new agent's first step to its having taken over every running job
-follower     CPU and memory of a real follower process, with nothing to do and with 64 jobs
+`start`: time from the committed placement until the shim runs, and until the program starts.
+
+`interpreter`: run time of an empty Python program, and of a shim with nothing to supervise. `start` includes the latter
+once.
+
+`pass`: one reconciliation pass over many jobs that need no action.
+
+`adoption`: time for a new agent to reattach to all running jobs.
+
+`follower`: CPU and memory usage of a real follower process, when idle and with 64 jobs.
 """
 
 from __future__ import annotations
@@ -148,7 +152,7 @@ def measure_plan(count: int) -> None:
 
 
 def follower(folder: Path, jobs: int) -> None:
-    """A voter and a follower as `serve` starts them; what the follower takes."""
+    """Start a voter and a follower as `serve` does, and measure the follower's resource usage."""
     cluster = TestCluster(folder, voters=1, followers=1, cpu_slots=jobs)
     try:
         cluster.start()

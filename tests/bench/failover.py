@@ -1,9 +1,9 @@
-"""Seconds without a successful write after the leader is killed, or only falls silent; ours and etcd's.
+"""Measures the time without a successful write after the leader is killed or stops responding, here and in etcd.
 
     python -m tests.bench failover
 
-After the signal a write is tried at the survivors every 20 ms, each on a connection of its own, whatever the earlier
-ones do; what is told is when the first one succeeded. Both run with their default times.
+After the signal, a write is sent to the surviving nodes every 20 ms on a new connection, without waiting for earlier
+writes. The result is the time until the first success. Both systems use their default timeouts.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def _told(results: Results, name: str, times: list[float]) -> None:
 
 
 def _ours(cluster: TestCluster, number: signal.Signals) -> float:
-    """One trial: signal the leader, wait for a write, heal."""
+    """Run one trial: signal the leader, wait for a successful write, and restore the cluster."""
     for node in cluster.living():
         eventually(lambda node=node: node.get("/status")["ready"], f"{node.name} to be ready", 60.0)
     leader = cluster.leader()

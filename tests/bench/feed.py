@@ -1,10 +1,10 @@
-"""A thousand followers on the feed of three voters, while 200 commands a second are offered.
+"""Benchmarks the replication stream from three voters to 1,000 followers at 200 commands per second.
 
     python -m tests.bench feed
 
-The followers are simulated in a process of their own: each holds a stream as a real one does, checks index, chain and
-arrival, and applies nothing. What many of them are sent in the same bytes is decoded once. The offered load keeps its
-schedule: a late answer counts from when its request was due.
+The followers are simulated in a separate process. Each keeps a stream open like a real follower and checks the index,
+hash chain and arrival time, but applies nothing. Identical messages to several followers are decoded once. The load
+follows a fixed schedule, and latency is measured from the time at which a request was due.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from tests.support.cluster import TestCluster
 
 FOLLOWERS = 1_000
 PER_S = 200
-#: connections that offer the commands
+#: Number of connections that submit commands.
 OFFERERS = 40
 MARK = b"due-"
-#: the longest arrival that is told apart from longer ones
+#: Upper bound of the latency histogram.
 LONGEST_MS = 60_000
-#: how long after its end the offered load may go on
+#: How long the load may run past its scheduled end.
 PATIENCE_S = 3.0
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """What a follower looks at: the indexes, the position they lead to, and when their commands were due."""
+    """The parts of a message that a follower checks: indexes, resulting position, and due times of the commands."""
 
     indexes: list[int]
     chain: bytes
@@ -48,12 +48,13 @@ class Message:
 
 
 class Seen:
-    """What all simulated followers know together."""
+    """Observations shared by all simulated followers."""
 
     def __init__(self) -> None:
         self._decoded: dict[bytes, Message] = {}
         self._chains: dict[int, bytes] = {}
-        #: arrivals by how many milliseconds they came after their command was due; the last one counts what is longer
+        #: Histogram of arrival delays in milliseconds since the command was due. The last bucket counts all longer
+        #: delays.
         self.late_ms = [0] * (LONGEST_MS + 1)
         self.messages = 0
         self.wrong: list[str] = []
@@ -76,13 +77,13 @@ class Seen:
         for frame in batch.frames:
             if self._chains.setdefault(frame.index, frame.chain) != frame.chain:
                 self.wrong.append(f"two chains at entry {frame.index}")
-            # The command's id carries the moment at which it was due, in microseconds.
+            # The command ID contains the command's due time, in microseconds.
             due_ms += [int(p.partition(b"-")[0]) // 1000 for p in frame.entry.split(MARK)[1:]]
         return Message([frame.index for frame in batch.frames], batch.source.chain, due_ms)
 
 
 class Follower(asyncio.Protocol):
-    """Holds a stream of one voter."""
+    """A simulated follower that keeps a stream open to one voter."""
 
     def __init__(self, seen: Seen, cluster_id: str, after: int, chain: bytes) -> None:
         self._seen = seen
@@ -137,7 +138,7 @@ class Follower(asyncio.Protocol):
 
 
 def percentile(counts: Sequence[int], share: float) -> int:
-    """The value that so many of all stay under; `counts` says how often each value was there."""
+    """Return the percentile `share` of the histogram `counts`."""
     left = share * sum(counts)
     for value, count in enumerate(counts):
         left -= count
@@ -147,7 +148,7 @@ def percentile(counts: Sequence[int], share: float) -> int:
 
 
 def follow(ports: Sequence[int], count: int, cluster_id: str, after: int, chain: bytes, pipe: Connection) -> None:
-    """The followers' process: listens until told to end, then tells what it saw."""
+    """Run the simulated followers until asked to stop, then send their observations through the pipe."""
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -172,7 +173,7 @@ def follow(ports: Sequence[int], count: int, cluster_id: str, after: int, chain:
 
 
 async def offer(port: int, seconds: float, per_s: int) -> list[float]:
-    """Add `per_s` items a second, evenly; seconds from when each was due to its answer."""
+    """Add `per_s` items per second at even intervals. Return the seconds from each due time to the response."""
     times: list[float] = []
     every_s = OFFERERS / per_s
     began = time.monotonic() + 0.1
@@ -180,7 +181,7 @@ async def offer(port: int, seconds: float, per_s: int) -> list[float]:
     async def offerer(number: int) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         due_s = began + number / per_s
-        # What a busy machine could not deliver in time is not recorded, and does not hold up the run.
+        # Requests that a busy machine could not send in time are not recorded and do not delay the run.
         while due_s < began + seconds and time.monotonic() < began + seconds + PATIENCE_S:
             await asyncio.sleep(max(0.0, due_s - time.monotonic()))
             body = {**item(), "work_id": f"{MARK.decode()}{int(due_s * 1e6)}-{number}"}
@@ -201,7 +202,7 @@ def p99_ms(times: Sequence[float]) -> float:
 
 
 class Meter:
-    """Per cent of a core that processes use between two looks."""
+    """Measures the CPU usage of processes between two samples, in percent of one core."""
 
     def __init__(self, processes: Mapping[str, int]) -> None:
         self._processes = {name: psutil.Process(pid) for name, pid in processes.items()}
@@ -222,7 +223,7 @@ def voters_of(cluster: TestCluster) -> dict[str, int]:
 
 
 def cpu_percent(cluster: TestCluster, seconds: float) -> dict[str, float]:
-    """Per cent of a core that each voter uses during the next seconds."""
+    """Measure each voter's CPU usage over the next `seconds`, in percent of one core."""
     meter = Meter(voters_of(cluster))
     time.sleep(seconds)
     return meter.read()
@@ -258,7 +259,7 @@ def run(results: Results, seconds: float = 10.0, followers: int = FOLLOWERS) -> 
             times = asyncio.run(offer(leader.port, seconds, PER_S))
             took = time.monotonic() - began
             busy, watching = meter.read(), theirs_meter.read()
-            time.sleep(1.0)  # what is under way arrives
+            time.sleep(1.0)  # Let in-flight messages arrive.
             ours.send("end")
             p50, p99, arrivals, messages, wrong = ours.recv()
         finally:

@@ -1,10 +1,10 @@
-"""How the costs of one node grow with its cluster: routes, the leader's policies, alarms and metrics, at two sizes.
+"""Measures a node's cost for routes, controllers, alerts and metrics at two cluster sizes.
 
     python -m tests.bench growth [--factor 10] [--only status]
 
-Each is CPU time: a request's with everything that it has done by other threads, the median of some, between which
-another match is counted. `held` is the longest time in one piece that it took of the thread that applies entries. The
-first request after the start of a node is measured apart.
+Each figure is the median CPU time of several samples, including work on other threads. A new match is recorded between
+samples. `held` is the longest uninterrupted use of the thread that applies entries. The first request after node
+startup is measured separately.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from tests.support.memory_replica import MemoryReplica
 T = TypeVar("T")
 TIMES = 5
 
-#: what an open page of the dashboard asks for, and what Prometheus does
+#: The routes that an open dashboard and Prometheus request.
 ROUTES = (
     "/status",
     "/elo/history",
@@ -68,7 +68,7 @@ ROUTES = (
 
 @dataclass
 class Cost:
-    """In milliseconds of CPU time."""
+    """A cost in milliseconds of CPU time."""
 
     first: float
     usual: float
@@ -76,7 +76,7 @@ class Cost:
 
 
 class Measured(MemoryReplica):
-    """Notes the longest read."""
+    """A replica that records the duration of its longest read."""
 
     held_s = 0.0
 
@@ -92,7 +92,7 @@ class Measured(MemoryReplica):
 
 
 class Bench:
-    """One state, and what things cost there."""
+    """A cluster state on which costs are measured."""
 
     def __init__(self, size: Size, folder: Path) -> None:
         self.replica = Measured()
@@ -116,7 +116,7 @@ class Bench:
         return self.replica.machine.state
 
     def change(self) -> None:
-        """Count another match."""
+        """Record another match."""
         self.number += 1
         result = MatchResult("heuristic", "random", (Tally(seats_a=1, seats_b=1, wins_a=1, wins_b=1, draws=0),))
         self.replica.run(RecordMatch(match=f"m-{self.number}", config=self.key, result=result, peer="node-1"))
@@ -145,7 +145,7 @@ class Bench:
 
 
 async def costs(size: Size, only: str) -> dict[str, Cost]:
-    """Everything at one size."""
+    """Measure all costs at one cluster size."""
     with TemporaryDirectory() as folder:
         bench = Bench(size, Path(folder))
         found = {path: await bench.route(path) for path in ROUTES if only in path}

@@ -1,8 +1,8 @@
-"""What the signs of life of 10,000 peers cost three voters, one from each peer every 15 s.
+"""Measures the load on three voters when 10,000 nodes each send a heartbeat every 15 s.
 
     python -m tests.bench heartbeats
 
-An answer comes once a heartbeat was applied, up to a second later, so many connections wait at any moment.
+The response is sent after the heartbeat is applied, up to one second later, so many connections are always waiting.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ CONNECTIONS = 1_200
 
 
 async def beat(ports: list[int], seconds: float, peers: int) -> tuple[int, int]:
-    """Send every peer's heartbeats on their schedule; how many were taken, and how many were due."""
+    """Send each node's heartbeats on schedule. Return the number accepted and the number due."""
     loop = asyncio.get_running_loop()
     per_s = peers / EVERY_S
     began = loop.time() + 0.2

@@ -1,10 +1,11 @@
-"""The demo's learning without a cluster: selfplay and training take turns in one process.
+"""Runs the demo's training pipeline without a cluster: self-play and training alternate in one process.
 
-python -m tests.bench.learning [--config connect4_2p] [--minutes 5] [--seed 1] [--set learning_rate=0.01] [--out DIR]
+    python -m tests.bench.learning [--config connect4_2p] [--minutes 5] [--seed 1]
+        [--set learning_rate=0.01] [--out DIR]
 
-Minutes are CPU time of one core. Each model is the next player: there are no tests of models and no process starts,
-which take the rest in the demo. `--set` changes a figure of the demo's sizes or a parameter of the training. Two models
-a minute are kept; their names are the CPU seconds that they took.
+Minutes are CPU time on one core. Each new model plays the next games. Gating matches and process startup, which take
+the remaining time in the demo, are omitted. `--set` overrides one of the demo's sizes or a training parameter. Two
+models per minute are saved, each named after the CPU seconds used so far.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ from tests.bench import strength
 
 VALIDATION_SHARE = 0.05
 SAVE_EVERY = 30  # CPU seconds
-#: of the names of a run's jobs, so that no two runs play the same games
+#: Number of job names reserved per run, so that no two runs play the same games.
 GENERATIONS = 100_000
 
 
 class Learner:
-    """A net of the demo that plays against itself and learns from games, with settings of its own."""
+    """A demo network with its own settings that plays against itself and trains on games."""
 
     def __init__(self, key: str, seed: int, changes: Mapping[str, str]) -> None:
         fields = to_builtins(DEMO_SIZES[key], str_keys=True)
@@ -53,7 +54,7 @@ class Learner:
         self.steps = 0
 
     def play(self) -> Positions:
-        """The games between two trainings."""
+        """Play the games between two training steps."""
         self.seed += 1
         engine = GumbelMcts(
             self.game,
@@ -74,7 +75,7 @@ class Learner:
         return recorder.drain()
 
     def learn(self, played: Sequence[Positions], before: int) -> dict[str, str]:
-        """Learn from the newest games as the cluster would after those of one `play`; the losses on games held back."""
+        """Train on the newest games as the cluster would after one `play`. Return the losses on the held-out games."""
         count, rules = self.sizes.games_between, self.config.training
         total = len(played) * count
         params = {
@@ -94,7 +95,7 @@ class Learner:
         return training.validate(self.network, window)
 
     def playing(self) -> Compiled:
-        """The net as it is now."""
+        """Return the current network, compiled for play."""
         weights = {name: value.numpy() for name, value in self.network.state_dict().items()}
         return Compiled(self.game, weights, self.spec, 1)
 
@@ -103,7 +104,7 @@ class Learner:
 
 
 def settings(words: Sequence[str]) -> dict[str, str]:
-    """From NAME=VALUE words."""
+    """Parse NAME=VALUE arguments."""
     return dict(word.split("=", 1) for word in words)
 
 

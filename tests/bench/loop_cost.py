@@ -1,8 +1,7 @@
-"""What the loop costs beside its programs: python -m tests.bench.loop_cost [--minutes 5] [--seconds 20]
+"""Measures the CPU overhead of the training pipeline: python -m tests.bench.loop_cost [--minutes 5] [--seconds 20]
 
-A node on its own adopts a project whose programs only compute, two at a time, and note the CPU time that they took from
-their start to their end: that is what they would take by hand. Everything else that the node has started or done is the
-loop's: the node, the small processes over its jobs, copies of the project and digests of files.
+A single node runs a project whose programs only compute, two at a time, and record their own CPU time. That time is the
+cost of running them manually. All other CPU time is overhead: the node, the job shims, project copies and file digests.
 """
 
 from __future__ import annotations
@@ -73,7 +72,7 @@ def main() -> None:
     parser.add_argument("--minutes", type=float, default=5)
     parser.add_argument("--seconds", type=float, default=20, help="CPU time of a job's program")
     chosen = parser.parse_args()
-    # Processes whose parents have ended become children of this one, so that all CPU time is known at the end.
+    # Become a subreaper, so that the CPU time of orphaned processes is included in the total.
     ctypes.CDLL(None).prctl(36, 1, 0, 0, 0)
     with tempfile.TemporaryDirectory() as folder:
         root = Path(folder)

@@ -1,4 +1,4 @@
-"""Matches between nets of Connect Four by their bare policy, as in the demo's tests."""
+"""Matches between Connect Four networks without search, as in the demo's gating matches."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.bench import strength
 
 
 def play(names: tuple[str, str], nets: tuple[Network, Network], groups: int, seed: int) -> PairStanding:
-    """Groups of two games from one opening, with the seats changed."""
+    """Play groups of two games that share an opening, with the seats swapped."""
     game, sizes = games.load(strength.CONFIG), DEMO_SIZES[strength.CONFIG]
     seats = seatings(game.players)
     opening = Openings(game, sizes.opening_plies, players.generator(seed, 0)).deal(groups)
@@ -37,5 +37,5 @@ def play(names: tuple[str, str], nets: tuple[Network, Network], groups: int, see
 
 
 def rated(matches: Iterable[PairStanding]) -> list[Ranking]:
-    """The players by strength."""
+    """Return the players ranked by strength."""
     return rankings(ConfigResults("", tuple(matches), {}))

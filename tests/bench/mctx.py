@@ -1,10 +1,10 @@
-"""Searched positions of Connect Four for each CPU second: ours beside mctx on pgx, with nets of one size.
+"""Compares Connect Four positions searched per CPU second with mctx on pgx, using networks of the same size.
 
-pip install '.[mctx]'; python -m tests.bench.mctx [--simulations 16] [--games 192] [--rounds 9]
+    pip install '.[mctx]'; python -m tests.bench.mctx [--simulations 16] [--games 192] [--rounds 9]
 
-mctx and pgx run on JAX, which compiles the whole search. Both use one thread, play from untrained nets, and start a new
-game where one ends. Ours remembers the net's answers; theirs asks again. They take turns, since the speed of a shared
-machine changes from second to second.
+mctx and pgx run on JAX, which compiles the whole search. Both implementations use one thread and untrained networks,
+and replace each finished game with a new one. Our search caches network evaluations; mctx does not. The measurements
+alternate because the speed of a shared machine varies from second to second.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def ours(simulations: int, games_at_once: int) -> float:
         score_scale=0.2,
         foresight=True,
     )
-    # Enough games that a new one begins wherever one ends.
+    # Allow enough games that every finished game is replaced by a new one.
     recorder = selfplay.Recorder(game, SEED, 10 * games_at_once)
     generator = players.generator(SEED, selfplay.OPENINGS)
     plies = selfplay.play(
@@ -118,7 +118,7 @@ def theirs(simulations: int, games_at_once: int) -> Iterator[float]:
         return begin_again(state, found.action, jax.random.split(reset, games_at_once))
 
     first = jax.vmap(env.init)(jax.random.split(next(keys), games_at_once))
-    jax.block_until_ready(ply(first, next(keys)))  # compiles
+    jax.block_until_ready(ply(first, next(keys)))  # The first call compiles the search.
     plies = jax.random.split(next(keys), PLIES)
     while True:
         state, began = first, time.process_time()

@@ -1,9 +1,9 @@
-"""A state with a million work items: freeze, snapshot, load, restart, memory, and `/status` under half load.
+"""Benchmarks a state with a million work items: freeze, snapshot, load, restart, memory, and `/status` at half load.
 
     python -m tests.bench.million [--items 1000000] [--ended 0.5] [--seconds 10] [--every 500]
 
-The rows are made directly, since commands for them would take minutes. The first part runs in a process of its own; the
-second in a voter as `ringrift-node serve` starts it, on the snapshot that a voter in this process wrote.
+The rows are created directly, because applying commands would take minutes. The first part runs in a separate process.
+The second runs in a voter started as by `ringrift-node serve`, from a snapshot that an in-process voter wrote.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ from tests.support.state_machine import digest_of
 
 Tables = dict[str, list[Row]]
 NAME = "v1"
-#: the most this bench waits for a voter to be ready
+#: Maximum time to wait for a voter to become ready.
 PATIENCE_S = 240.0
 
 
 def rows(items: int, ended: float) -> Tables:
-    """Work items, oldest first: those that are completed, each with its job and its file, then those that wait."""
+    """Build the work items, oldest first: completed items, each with its job and artifact, then pending items."""
     work: list[Row] = []
     jobs: list[Row] = []
     artifacts: list[Row] = []
@@ -140,7 +140,7 @@ def in_process(items: int, ended: float) -> None:
 
 
 async def written(folder: Path, members: str, items: int, ended: float) -> None:
-    """A voter's directory whose snapshot holds the rows."""
+    """Create a voter data directory whose snapshot contains the rows."""
     raft = f"127.0.0.1:{members.partition('/')[2]}"
     replica = RaftReplica.start(VoterConfig(node_id=NAME, voters={NAME: raft}, data_dir=folder))
     try:
@@ -171,7 +171,7 @@ def p(times: list[float], share: float) -> float:
 
 
 class Adds:
-    """Single adds, paced or as fast as they are answered."""
+    """Sends single add requests, either paced or as fast as the voter responds."""
 
     def __init__(self) -> None:
         self.number = 0
@@ -196,7 +196,7 @@ async def half_load(node: NodeProcess, seconds: float) -> None:
     offered = full / 2
 
     async def paced(every: float, request: Callable[[], bytes], times: list[float]) -> None:
-        """Requests at even distances; one that is behind does not catch up, since that would be more than asked for."""
+        """Send requests at even intervals. Do not catch up after a delay, which would exceed the requested rate."""
         reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
         at = time.perf_counter()
         while time.perf_counter() < deadline:
@@ -281,7 +281,7 @@ def main() -> None:
 
 
 def _apart(run: Callable[[], None]) -> None:
-    """Run in a forked process, so that its memory is its own."""
+    """Run a function in a forked process, to isolate its memory usage."""
     process = multiprocessing.get_context("fork").Process(target=run)
     process.start()
     process.join()

@@ -1,10 +1,10 @@
-"""How soon all GPUs have work when many machines join at once and a long queue waits.
+"""Measures the time until all GPUs are busy when many machines join simultaneously and the queue is long.
 
     python -m tests.bench placing [--nodes 500] [--waiting 200000] [--crowd 10000]
 
-First three voters as `ringrift-node serve` starts them, which share the cores of this machine. Then many more nodes
-without sockets: the leader's policies and its state machine are the real ones, and the time that passes is the CPU time
-that their thread takes, 5 ms for each write of the log, and the pauses in between.
+The first part uses three `ringrift-node serve` voters that share this machine's cores. The second simulates many more
+nodes without sockets, using the real controllers and state machine. Its virtual time is the CPU time of their thread,
+plus 5 ms per Raft log write, plus the pauses in between.
 """
 
 from __future__ import annotations
@@ -42,16 +42,16 @@ T = TypeVar("T")
 GPUS = 4
 NEEDS = Needs(gpus=1, vram_bytes=8 * GIB, ram_bytes=4 * GIB)
 BATCH = 250
-#: how long a write of the log takes
+#: Simulated duration of one Raft log write.
 WRITE_S = 0.005
-#: how often each node tells that it is there
+#: Heartbeat interval of each node.
 BEAT_S = 15
-#: the most that is waited for
+#: Maximum time to wait.
 PATIENCE_S = 240
 
 
 def joining(number: int) -> JoinPeer:
-    """A machine with four GPUs."""
+    """Return the join command of a machine with four GPUs."""
     gpus = tuple(Gpu(f"NEW-{number}-{k}", CARDS[number % len(CARDS)], 80 * GIB) for k in range(GPUS))
     facts = PeerFacts(cpu_slots=32, ram_bytes=256 * GIB, disk_free_bytes=1_000 * GIB, gpus=gpus)
     return JoinPeer(f"gpu-{number}", 1, "b", "follower", "", facts)
@@ -63,7 +63,7 @@ def batches(count: int) -> Iterator[range]:
 
 @contextmanager
 def beating(leader: NodeProcess, nodes: int) -> Iterator[None]:
-    """Every node's heartbeats."""
+    """Send heartbeats for every node."""
     over = threading.Event()
 
     def beat() -> None:
@@ -81,7 +81,7 @@ def beating(leader: NodeProcess, nodes: int) -> Iterator[None]:
 
 
 def queue(leader: NodeProcess, waiting: int) -> None:
-    """Selfplay of twelve configs, as a person adds it."""
+    """Queue self-play items for 12 game configs, as a user would."""
     eventually(lambda: leader.get("/status")["feature_level"] > 1, "the feature level of the settings")
     leader.propose(*map(decode_command, settings_profiles.commands(settings_profiles.Profile.FLEET)))
     configs = [f"{board}_{players}p" for board in settings_profiles.BOARDS for players in settings_profiles.PLAYERS]
@@ -95,7 +95,7 @@ def queue(leader: NodeProcess, waiting: int) -> None:
 
 
 def by_processes(cluster: TestCluster, nodes: int, waiting: int) -> None:
-    """Print how many GPUs have work, until all have."""
+    """Print the number of busy GPUs until all are busy."""
     leader = cluster.leader()
     queue(leader, waiting)
     began = time.monotonic()
@@ -104,7 +104,7 @@ def by_processes(cluster: TestCluster, nodes: int, waiting: int) -> None:
     with beating(leader, nodes):
         busy = 0
         while busy < nodes * GPUS and time.monotonic() < began + PATIENCE_S:
-            time.sleep(0.5)  # the figures of this benchmark are taken so often; asking costs the leader time
+            time.sleep(0.5)  # Sampling interval; each query costs the leader time.
             rows = leader.get("/gpus")["gpus"]
             busy = sum(bool(row["jobs"]) for row in rows)
             print(f"  after {time.monotonic() - began:5.1f} s: {busy} of {len(rows)} GPUs have work", flush=True)
@@ -113,7 +113,7 @@ def by_processes(cluster: TestCluster, nodes: int, waiting: int) -> None:
 
 
 class Timed(MemoryReplica):
-    """A replica whose thread takes virtual time for what it does, one thing after the other."""
+    """A replica that performs operations sequentially and charges them to virtual time."""
 
     def __init__(self, world: World) -> None:
         super().__init__()
@@ -139,7 +139,7 @@ class Timed(MemoryReplica):
 
 
 def by_virtual_time(nodes: int, waiting: int) -> None:
-    """The same without sockets. Fifty nodes are there before, with all their GPUs busy, and have the models."""
+    """Run the measurement without sockets. Initially, 50 nodes have the models and all their GPUs are busy."""
     world = World(1)
     loop = VirtualLoop(world, Clock(world, 1.0, 0.0))
     replica = Timed(world)

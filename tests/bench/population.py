@@ -1,10 +1,10 @@
-"""A population of four that looks for the learning rate of Connect Four, by the product's rules, in one process.
+"""Runs population-based training with four members in one process, to find the learning rate for Connect Four.
 
-python -m tests.bench.population --rates 0.0004..0.04,log [--minutes 10] [--seed 1] [--out DIR]
+    python -m tests.bench.population --rates 0.0004..0.04,log [--minutes 10] [--seed 1] [--out DIR]
 
-The members play and train in turn and learn from the games of all. Trainings take most of the time here, so they share
-the new games. Minutes are CPU time of one core for all together, matches included. Models are those of the member that
-was the strongest in the last round.
+The population follows the cluster's rules. Members take turns to play and train, and each trains on the games of all
+members. Training dominates the run time, so the members share the new games. Minutes are total CPU time on one core,
+including matches. The saved models come from the strongest member of the latest round.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def main() -> None:
 
 
 def _round(members: Mapping[str, Learner], seed: int) -> dict[str, tuple[float, float]]:
-    """The ratings of the members and their errors, from games against each other."""
+    """Play the members against each other and return each member's rating and its error."""
     groups = games_of_round(SIZE) // (SIZE - 1) // 2
     nets = {name: member.playing() for name, member in members.items()}
     met = [matches.play((a, b), (nets[a], nets[b]), groups, seed) for a, b in combinations(members, 2)]

@@ -1,11 +1,11 @@
-"""The anchor of the queue: PostgreSQL with pgqueuer, the same cycle of add, claim and complete in batches of 100.
+"""Reference benchmark for the queue: the same add-claim-complete cycle on PostgreSQL with pgqueuer, in batches of 100.
 
     python -m tests.bench postgres
 
-A primary and two standbys on loopback, in throw-away data directories. Every commit waits until the primary and one
-of the standbys have it on disk (`synchronous_standby_names = 'ANY 1 (...)'`), as our commands wait for two of three
-voters. pgqueuer's own queries are called, in batches as large as ours and by as many workers: its worker loop around
-them would only be slower.
+A primary and two standbys run on loopback in temporary data directories. Each commit waits until it is on disk on the
+primary and one standby (`synchronous_standby_names = 'ANY 1 (...)'`), just as our commands wait for two of three
+voters. The benchmark calls pgqueuer's queries directly, with the same batch size and worker count as ours, because
+pgqueuer's worker loop would only be slower.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ STANDBYS = ("standby1", "standby2")
 
 
 def programs() -> Path | None:
-    """Where Debian keeps the server's programs, newest version first."""
+    """Return Debian's directory of PostgreSQL server binaries, preferring the newest version."""
     found = shutil.which("initdb")
     places = [Path(found).resolve().parent] if found else []
     places += sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
@@ -42,7 +42,7 @@ def programs() -> Path | None:
 
 
 def somebody() -> str | None:
-    """PostgreSQL refuses to run as root: whom to run it as then."""
+    """Return the user to run PostgreSQL as when this process is root, because PostgreSQL refuses to run as root."""
     if os.geteuid() != 0:
         return None
     names = {entry.pw_name for entry in pwd.getpwall()}
@@ -63,7 +63,7 @@ def run(results: Results, seconds: float = 4.0) -> None:
 
 @contextmanager
 def servers(place: Path) -> Iterator[int]:
-    """A primary with two quorum standbys; gives the primary's port."""
+    """Start a primary with two quorum standbys and yield the primary's port."""
     user = somebody()
     names = ("primary", *STANDBYS)
     ports = dict(zip(names, free_ports(len(names)), strict=True))
@@ -88,7 +88,7 @@ def servers(place: Path) -> Iterator[int]:
             log = running.enter_context(Path(folder, f"{name}.log").open("wb"))
             server = subprocess.Popen(command, user=user, cwd=folder, stdout=log, stderr=log)
             running.callback(server.wait, 30)
-            # SIGINT: end now, without waiting for the clients or for the standbys.
+            # SIGINT requests a fast shutdown, which does not wait for clients or standbys.
             running.callback(server.send_signal, signal.SIGINT)
 
         do("initdb", "-D", "primary", "-A", "trust", "-U", "bench", "--no-instructions")
@@ -96,7 +96,7 @@ def servers(place: Path) -> Iterator[int]:
         where = f"host=127.0.0.1 port={ports['primary']} user=bench"
         eventually(lambda: ready(place, ports["primary"]), "the primary answers")
         for name in STANDBYS:
-            # -R keeps the connection to the primary, with the name that the quorum counts.
+            # -R saves the connection settings for the primary, including the standby name used for the quorum.
             do(
                 "pg_basebackup",
                 "-D",

@@ -1,8 +1,8 @@
-"""Commands per second and latency of three voter processes on this machine, and failover after kill -9.
+"""Measures the throughput and latency of three local voter processes, and failover after kill -9.
 
     python -m tests.bench.propose [--seconds 3] [--kills 10]
 
-The load is made in the leader's own process, as its HTTP thread would.
+The load is generated inside the leader's process, as it would be by its HTTP thread.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ IN_FLIGHT = (1, 64, 512)
 
 
 def command(number: int) -> bytes:
-    """About 200 bytes; types vary so that no queue of one class fills up."""
+    """Return a command of about 200 bytes. Work types vary so that no single queue fills up."""
     return encode_command(
         AddWork(work=f"w{number}", work_type=f"kind{number % 500}", params={"model": "x" * 100, "seed": str(number)})
     )
@@ -39,7 +39,7 @@ def command(number: int) -> bytes:
 async def load(
     replica: RaftReplica, in_flight: int, batch: int, seconds: float, start: int
 ) -> tuple[float, list[float]]:
-    """Commands per second and every latency in seconds."""
+    """Generate load and return the commands per second and all latencies in seconds."""
     latencies: list[float] = []
     number = start
     end = time.perf_counter() + seconds
@@ -57,7 +57,7 @@ async def load(
 
 
 def voter(config: VoterConfig, pipe: Connection) -> None:
-    """One voter process, driven through a pipe."""
+    """Run one voter process, controlled through a pipe."""
 
     interpreter_tuning.tune()
 
@@ -94,7 +94,7 @@ def voter(config: VoterConfig, pipe: Connection) -> None:
 
 
 class Load(NamedTuple):
-    """What one load showed; the CPU seconds are for one command, the load's own making of it included."""
+    """The result of one load run. CPU seconds are per command and include generating the command."""
 
     rate: float
     latencies: list[float]
@@ -128,7 +128,7 @@ class Cluster:
         return pipe.recv()
 
     def load(self, in_flight: int, batch: int, seconds: float) -> Load:
-        """A closed loop in the leader's process, after a short one to warm up."""
+        """Run a closed loop in the leader's process after a short warm-up."""
         leader = self.leader()
         self.ask(leader, ("load", in_flight, batch, 0.5))
         before = {name: self.ask(name, "cpu") for name in self.processes}
@@ -138,13 +138,13 @@ class Cluster:
         return Load(rate, latencies, fsyncs / seconds, fsync_s, took.pop(leader), max(took.values()))
 
     def leader(self) -> str:
-        """Who leads, once everyone is ready and connected to everyone."""
+        """Return the leader's name once all voters are ready and connected to each other."""
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             states = [self.ask(name, "status") for name in self.processes]
             if all(isinstance(s, ReplicaStatus) and s.ready and len(s.voters_heard) == 3 for s in states):
                 return next(s.node_id for s in states if isinstance(s, ReplicaStatus) and s.role == "leader")
-            time.sleep(0.05)  # between two looks, up to the deadline
+            time.sleep(0.05)  # Polling interval.
         raise TimeoutError("no leader")
 
     def kill(self, name: str) -> None:
@@ -155,7 +155,7 @@ class Cluster:
 
 
 def run(results: Results, seconds: float = 4.0) -> None:
-    """Closed loops of single commands in the leader's process, and of batches."""
+    """Run closed loops of single commands and of batches in the leader's process."""
     with tempfile.TemporaryDirectory() as directory:
         cluster = Cluster(Path(directory))
         try:

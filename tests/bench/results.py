@@ -14,7 +14,7 @@ Figures = dict[str, float]
 
 @dataclass(frozen=True)
 class Row:
-    """A figure of ours against an anchor's (or, without one, against a bound)."""
+    """One of our measurements, compared with that of a reference system or, if there is none, with a target."""
 
     text: str
     ours: str
@@ -64,7 +64,7 @@ ROWS = (
 
 @dataclass
 class Results:
-    """What was measured, and what could not be."""
+    """The collected measurements, and a record of those that could not be taken."""
 
     figures: Figures = field(default_factory=dict)
     missing: list[str] = field(default_factory=list)
@@ -80,7 +80,7 @@ class Results:
         print(sentence, flush=True)
 
     def record_load(self, name: str, in_flight: int, seconds: float, latencies: Sequence[float]) -> None:
-        """Take down a closed loop's rate, p50 and p99, and print them."""
+        """Record and print the rate, p50 and p99 of a closed loop."""
         cuts = statistics.quantiles(latencies, n=100) if len(latencies) > 1 else [0.0] * 99
         self.record(f"{name}.{in_flight}.per_s", len(latencies) / seconds)
         self.record(f"{name}.{in_flight}.p50_ms", cuts[49] * 1000)
@@ -92,7 +92,7 @@ class Results:
         )
 
     def table(self) -> str:
-        """Markdown; rows of which neither side was measured are left out."""
+        """Render the table as Markdown, omitting rows in which neither side was measured."""
         head = ("figure (3 voters, clients on the same machine)", "ours", "anchor", "ratio", "goal", "reached")
         rows = [row.line(self.figures) for row in ROWS if {row.ours, row.anchor} & set(self.figures)]
         lines = [f"| {' | '.join(cells)} |" for cells in (head, ("---",) * len(head), *rows)]
@@ -100,7 +100,7 @@ class Results:
 
 
 def machine() -> str:
-    """The machine, in one line."""
+    """Describe the machine in one line."""
     model = next(
         (
             line.split(":")[1].strip()

@@ -1,4 +1,4 @@
-"""Games per second and core of the demo's selfplay, by config, as its own process with one thread.
+"""Measures the demo's self-play in games per second per core for each game config, in a single-threaded process.
 
 python -m tests.bench.selfplay [--games 192]
 """
@@ -19,7 +19,7 @@ from ringrift_cluster.config.settings_profiles import DEMO_SIZES
 
 
 def program(folder: Path, module: str, *words: str) -> float:
-    """CPU seconds that a workload program took; its result is in `folder`."""
+    """Run a workload program and return its CPU seconds. The result is written to `folder`."""
     before = os.times()
     subprocess.run(
         [sys.executable, "-m", f"executors.workloads.{module}", *words],

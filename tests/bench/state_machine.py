@@ -1,4 +1,4 @@
-"""Items a second of CPU time of `StateMachine.apply`: the ordinary life of an item, in batches.
+"""Measures `StateMachine.apply` in items per CPU second over the normal work item lifecycle, in batches.
 
 python -m tests.bench.state_machine [--items 20000] [--batch 100]
 """
@@ -23,12 +23,12 @@ from statemachine.machine import StateMachine
 from statemachine.types import Beat, JobProgress, Output
 from tests.support.state_machine import digest_of, node
 
-#: items of one class, so that no queue reaches its bound
+#: Items per queue class, chosen so that no queue reaches its limit.
 CLASS = 500
 
 
 class Bench:
-    """A machine, and the time that its entries took."""
+    """A state machine and the time spent applying its entries."""
 
     def __init__(self, items: int, batch: int) -> None:
         self.machine = StateMachine()
@@ -37,7 +37,7 @@ class Bench:
         self.index = 0
 
     def run(self, name: str, make: Callable[[int], Command], each: int = 1) -> None:
-        """Apply a command for each so many items, a batch of items an entry, and print a row of the table."""
+        """Apply one command per `each` items, with one batch of items per entry, and print a table row."""
         entries = []
         for start in range(0, self.items, self.batch):
             commands = [encode_command(make(n)) for n in range(start, min(start + self.batch, self.items), each)]
@@ -59,7 +59,7 @@ class Bench:
 
 
 def yardstick() -> float:
-    """Nanoseconds of one call of an empty Python function: how fast this machine is just now."""
+    """Return the nanoseconds per call of an empty Python function, as a measure of the machine's current speed."""
     began = time.thread_time()
     for _ in range(100_000):
         _nothing()

@@ -1,9 +1,9 @@
-"""How often models of Connect Four find a best move, on positions that an exact solver has judged.
+"""Measures how often Connect Four models find an optimal move in exactly solved positions.
 
-python -m tests.bench.strength MODEL.pt ... [--simulations 16 64] [--score-scale 1.0]
+    python -m tests.bench.strength MODEL.pt ... [--simulations 16 64] [--score-scale 1.0]
 
-The positions have 12 to 20 discs, nobody can win at once, and not every move is right (see connect_four.py). Random
-moves are right in 40 %. The standard error of a share is 2 to 3 points.
+Each position has 12 to 20 discs, no immediate win, and at least one suboptimal move (see connect_four.py). Random moves
+are optimal in 40 % of the cases. The standard error is 2 to 3 percentage points.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CONFIG = "connect4_2p"
 
 
 def positions(game: DropK) -> tuple[Drop, Array]:
-    """The solved positions, and which actions are best in them: bool [positions, actions]."""
+    """Return the solved positions and a mask of their optimal actions: bool [positions, actions]."""
     rows = connect_four.solved()
     state = game.start(len(rows))
     for ply in range(connect_four.MOST_PLIES):

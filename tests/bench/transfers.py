@@ -1,8 +1,10 @@
-"""Files between nodes on loopback: python -m tests.bench transfers [--mib N] [--nodes N] [--rounds N]
+"""Benchmarks file transfers on loopback: python -m tests.bench transfers [--mib N] [--nodes N] [--rounds N]
 
-rate     one verified fetch of a large file from another process that serves it as a node does, against
-         `curl | sha256sum` from the same process, by turns in one results; and the CPU time of the fetching side
-fleet    many nodes fetch one file at once: the whole copies that its source sent, and the most that anybody sent
+`rate`: one verified download of a large file from a process that serves it like a node, alternating with `curl |
+sha256sum` from the same server. Also reports the CPU time of the downloading side.
+
+`fleet`: many nodes download one file concurrently. Reports the number of full copies sent by the source, and the
+maximum sent by any node.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ MIB = 1 << 20
 
 
 def serve(root: Path, listener: socket.socket) -> None:
-    """One node's HTTP face over a store, as a node's process has it."""
+    """Serve a store over HTTP as a node does."""
     replica = MemoryReplica("a")
     services = Services(
         replica=replica,
@@ -52,7 +54,7 @@ def serve(root: Path, listener: socket.socket) -> None:
         files=Files(BlobStore(root), Logs(root)),
         process=Process(lambda order: None),
     )
-    # Every round of either kind is sent: who got a file here before does not pass it on.
+    # Raise the limit so that every round downloads from this server; earlier recipients do not serve the file here.
     replica.run(ChangeSetting("artifacts", '{"copies_per_holder": 10000}'))
     interpreter_tuning.tune()
     server = http_server(services, Connections(ConnectionLimits()), None)
@@ -61,7 +63,7 @@ def serve(root: Path, listener: socket.socket) -> None:
 
 @contextlib.contextmanager
 def holder(root: Path) -> Iterator[str]:
-    """A process that serves the store at `root`; yields its address."""
+    """Start a process that serves the store at `root` and yield its address."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         command = [sys.executable, "-m", "tests.bench.transfers", "--serve", str(root), str(listener.fileno())]
         process = subprocess.Popen(command, pass_fds=[listener.fileno()])

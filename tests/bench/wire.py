@@ -1,6 +1,6 @@
-"""Load generators that cost little: raw protocols that always keep a request under way, on one event loop.
+"""Lightweight load generators: raw asyncio protocols on one event loop, each always with a request in flight.
 
-They share the two cores with what they measure, so a client library's comfort would be measured too.
+They share the CPU cores with the system under test, so the overhead of a client library would distort the results.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import itertools
 import time
 from collections.abc import Callable, Sequence
 
-#: given the body of the answer before (None at first), the next request's bytes
+#: Takes the previous response body (None at first) and returns the bytes of the next request.
 Step = Callable[[bytes | None], bytes]
 
 
@@ -62,7 +62,7 @@ class HttpConnection(asyncio.Protocol):
 
 
 def parsed(buffer: bytes) -> tuple[int, bytes, bytes] | None:
-    """Status, body and what follows of one HTTP answer with a content-length, once it is there."""
+    """Return the status, body and remaining bytes of an HTTP response with Content-Length, or None if incomplete."""
     head, found, rest = buffer.partition(b"\r\n\r\n")
     if not found:
         return None
@@ -75,9 +75,9 @@ def parsed(buffer: bytes) -> tuple[int, bytes, bytes] | None:
 async def closed_loop(
     ports: Sequence[int], connections: int, seconds: float, step: Callable[[int], Step]
 ) -> list[float]:
-    """Latencies in seconds of `connections` clients that each send their next request at once.
+    """Run `connections` clients that send requests back to back, and return the latencies in seconds.
 
-    `step(n)` makes the n-th client. Raises AssertionError with the first answer that was no success.
+    `step(n)` creates client n. Raises AssertionError with the first unsuccessful response.
     """
     loop = asyncio.get_running_loop()
     times: list[float] = []
@@ -111,7 +111,7 @@ async def _attempt(port: int, request: bytes) -> bool:
 
 
 async def first_success(ports: Sequence[int], request: Callable[[], bytes], every_s: float = 0.02) -> float:
-    """Seconds until a write succeeds somewhere: an attempt starts every `every_s`, whatever the earlier ones do."""
+    """Return the seconds until a write succeeds on any port. A new, independent attempt starts every `every_s`."""
     began = time.perf_counter()
     under_way: set[asyncio.Task[bool]] = set()
     try:

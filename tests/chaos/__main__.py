@@ -1,4 +1,4 @@
-"""Kill agents, shims, programs and voters at random while jobs run, and look whether anything is counted wrongly."""
+"""Kill agents, shims, programs and voters at random while jobs run, and check that results are counted correctly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What must be true when all is over: a pure look at the marks of the programs and the rows of the cluster."""
+"""Final invariants of the chaos test, as pure functions of the programs' marks and the cluster state."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Life:
-    """From the first to the last mark that processes of one start left, in boot-time seconds."""
+    """The time from the first to the last mark written by one start of a program, in seconds since boot."""
 
     work: str
     fence: int
-    #: how often it had been started before under that fence
+    #: Number of earlier starts under the same fencing token.
     restarts: int
     first_s: float
     last_s: float
@@ -21,7 +21,7 @@ class Life:
 
 
 def lives(lines: Iterable[str]) -> list[Life]:
-    """The starts that left marks. Raises ValueError for a line that is no mark: marks must not tear."""
+    """Return the lifetime of each start that wrote marks. Raise ValueError for a malformed or partial mark."""
     found: dict[tuple[str, str], Life] = {}
     for line in lines:
         parts = line.split()
@@ -38,7 +38,7 @@ def lives(lines: Iterable[str]) -> list[Life]:
 
 
 def overlaps(found: Iterable[Life]) -> list[str]:
-    """Starts of one item of which one had not ended when a later one began."""
+    """Report starts of an item that were still running when a later start of the same item began."""
     by_work: dict[str, list[Life]] = {}
     for life in found:
         by_work.setdefault(life.work, []).append(life)
@@ -56,7 +56,7 @@ def overlaps(found: Iterable[Life]) -> list[str]:
 
 
 def miscounted(works: Iterable[str], tables: Mapping[str, Mapping[str, Any]], found: Iterable[Life]) -> list[str]:
-    """Items that are not counted exactly once, totals that differ from them, results that nobody made."""
+    """Report items not counted exactly once, inconsistent totals, and results that no program produced."""
     problems = []
     finished = {(life.work, life.fence) for life in found if life.ended}
     succeeded: dict[str, list[dict[str, Any]]] = {}

@@ -1,11 +1,11 @@
-"""The program of the chaos test: marks its life with its start, then leaves its games.
+"""The job program of the chaos test: records when it is alive, then writes its games.
 
     python -I -S program.py MARKS WORK SECONDS HABIT
 
-A mark is one line `WORK START PID BOOT_S WORD`, appended every few milliseconds for as long as the process runs, so a
-process that was killed has left the time of its last breath. START is the end of its directory's name: its fence, and
-after a dot how often it was started again under it. HABIT is `plain`, `deaf` (ignores SIGTERM) or `parent`
-(leaves a child with a session of its own behind, which marks like the parent).
+A mark is a line `WORK START PID BOOT_S WORD`. The process appends one every few milliseconds, so the last mark shows
+when it was killed. START is the suffix of the job directory name: the fencing token, then a dot and the restart count.
+HABIT is `plain`, `deaf` (ignores SIGTERM) or `parent` (leaves behind a child in a separate session that also writes
+marks).
 """
 
 # pathlib and argparse would double the start-up time.

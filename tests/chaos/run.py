@@ -1,8 +1,9 @@
-"""Three voters, followers with agents, many short jobs, and somebody who kills what he finds.
+"""The chaos scenario: three voters, followers with agents, many short jobs, and random fault injection.
 
-faults   an agent (its node process) is killed or frozen, a shim, a program or a voter is killed
-verdict  every item is counted once, no two processes of one item at one time, nothing of ours runs,
-         ledgers and state agree, all nodes show one digest
+Faults: an agent's node process is killed or frozen; a shim, a program or a voter is killed.
+
+Checks: every item is counted once, no two processes of an item overlap, no process is left running, the agents' state
+databases match the cluster state, and all nodes report the same digest.
 """
 
 from __future__ import annotations
@@ -42,15 +43,15 @@ TIMING = st.Timing(
     backoff_cap_ms=500,
     grace_ms=500,
 )
-#: what is killed is started again on its node, once; a wait that is long enough to be killed as well
+#: A killed program is restarted once on its node, after a delay long enough for another fault to occur during it.
 RESTART = Restart(attempts=1, on=("infrastructure", "user"), delay_ms=500, cap_ms=500)
-#: the killing must not make the cluster hold nodes back, or little would run
+#: Injected faults must not make the cluster put nodes on hold, or few jobs would run.
 LIMITS = st.Limits(failures_before_hold=10_000, flaps_before_hold=10_000, poisoned_after_peers=1_000)
 
 
 @dataclass
 class Story:
-    """What was done, for whoever has to understand a failure."""
+    """A record of the run's actions, for diagnosing failures."""
 
     began_s: float = field(default_factory=time.monotonic)
     lines: list[str] = field(default_factory=list)
@@ -63,20 +64,20 @@ class Story:
 
 class Chaos:
     def __init__(self, folder: Path, jobs: int, agents: int, seed: int, every_s: float) -> None:
-        """`every_s` is the mean time between two faults."""
+        """Set up a run in which `every_s` is the mean time between faults."""
         self.cluster = TestCluster(folder, voters=3, followers=agents, cpu_slots=2)
         self.marks = folder / "marks"
         self.story = Story()
         self._rng = random.Random(seed)
         self._every_s = every_s
         self._works = [f"w{number}" for number in range(jobs)]
-        #: nodes that are down: when they are started again
+        #: Restart time of each node that is down.
         self._down: dict[str, float] = {}
-        #: nodes that are frozen: when they go on
+        #: Resume time of each frozen node.
         self._frozen: dict[str, float] = {}
 
     def run(self, within_s: float) -> list[str]:
-        """Start, kill until all items have ended, look; returns what is wrong."""
+        """Start the cluster, inject faults until all items finish, and return the invariant violations."""
         self.cluster.start()
         self._submit()
         self._rage(within_s)
@@ -103,7 +104,7 @@ class Chaos:
                 work_type="selfplay",
                 config="hex8_2p",
                 template="chaos",
-                max_attempts=50,  # a program that is killed burns one
+                max_attempts=50,  # Each killed program uses one attempt.
                 params={"seconds": f"{rng.uniform(0.2, 1.5):.2f}", "habit": rng.choice(HABITS)},
             )
             for work in self._works
@@ -168,7 +169,7 @@ class Chaos:
     def _freeze_agent(self) -> None:
         up = self._agents_up()
         if len(up) > 1:
-            # Thawed after its leases are over, it must not go on with what others have now.
+            # A node that resumes after its leases expire must not continue jobs that were reassigned.
             node, away_s = self._rng.choice(up), self._rng.choice((1.0, 5.0, 20.0))
             assert node.process is not None
             node.process.send_signal(signal.SIGSTOP)
@@ -183,7 +184,7 @@ class Chaos:
     def _kill_agent(self) -> None:
         up = self._agents_up()
         if len(up) > 1:
-            # Some stay away for longer than a lease: their shims end the jobs, and others get the items.
+            # Some outages outlast the lease, so the shims terminate the jobs and other nodes receive the items.
             away_s = self._rng.choice((0.0, 0.5, 2.0, 5.0, 15.0))
             self._kill_node("agent killed", self._rng.choice(up), away_s)
 
@@ -212,11 +213,11 @@ class Chaos:
     # --- looking ------------------------------------------------------------------------------------------------
 
     def shims(self) -> list[psutil.Process]:
-        """Shims of this cluster's attempts."""
+        """Return the shim processes of this cluster's jobs."""
         return [p for p, line in _processes() if any(w.endswith("shim.py") for w in line) and self._is_ours(line)]
 
     def programs(self) -> list[psutil.Process]:
-        """Programs, and what they left behind."""
+        """Return the job programs and the child processes that they left behind."""
         return [p for p, line in _processes() if str(self.marks) in line]
 
     def _is_ours(self, line: list[str]) -> bool:
@@ -272,7 +273,7 @@ def _processes() -> list[tuple[psutil.Process, list[str]]]:
 
 
 def run(folder: Path, *, jobs: int, agents: int, seed: int, every_s: float, within_s: float) -> Story:
-    """One whole story. Raises AssertionError with what is wrong and everything that was done."""
+    """Run one complete scenario. On failure, raise AssertionError with the violations and the action history."""
     chaos = Chaos(folder, jobs, agents, seed, every_s)
     try:
         problems = chaos.run(within_s)

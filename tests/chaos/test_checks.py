@@ -1,4 +1,4 @@
-"""The chaos test's own judgement: good stories pass, each bad one is named."""
+"""The chaos test's invariant checks accept valid histories and report each kind of violation."""
 
 from __future__ import annotations
 

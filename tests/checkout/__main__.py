@@ -1,6 +1,7 @@
-"""Runs each shipped template once, with little to do, against a checkout and its Python.
+"""Runs each bundled job template once, with a small workload, against a checkout and its Python interpreter.
 
-Each gets what those before it made. A line says what a template came to; the exit code is the number of failures.
+Later templates use the outputs of earlier ones. Prints one result line per template. The exit code is the number of
+failures.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from executors.agent.interactive.trial import Trial
 from executors.types import Report
 from ringrift_cluster.projects import manifest
 
-#: template, parameters, inputs: name to the template that made it and the kind
+#: Template, parameters and inputs. Each input name maps to the producing template and the artifact kind.
 RUNS: tuple[tuple[str, dict[str, str], dict[str, tuple[str, str]]], ...] = (
     ("soak-selfplay", {"games": "{games}", "engine": "random-only"}, {}),
     ("export-dataset", {}, {"games-0": ("soak-selfplay", "games")}),
@@ -73,7 +74,7 @@ def main() -> int:
 
 
 def wanted(only: str) -> Iterator[tuple[str, dict[str, str], dict[str, tuple[str, str]]]]:
-    """The chosen runs and those that make what they need."""
+    """Yield the selected runs and the runs that produce their inputs."""
     names = set(only.split(",")) if only else {name for name, *_ in RUNS}
     for name, _, needed in reversed(RUNS):
         if name in names:

@@ -1,4 +1,4 @@
-"""A small piece of `make chaos`: kills at random, and at the end every item is counted once."""
+"""A short version of `make chaos`: every item is counted exactly once despite random kills."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.long("fuzz"),
 ]
 CAP = ConnectionLimits().connections
-#: of one idle connection, with what TLS keeps of it
+#: Memory limit per idle connection, including TLS state.
 MOST_BYTES = {"http": 32 * 1024, "https": 128 * 1024}
 
 
@@ -55,7 +55,7 @@ def many_files() -> Iterator[int]:
 
 
 def asked_once(node: NodeProcess) -> socket.socket:
-    """A connection that has had one answer; what TLS has here is forgotten, so that both ends fit into one machine."""
+    """Return a connection that has completed one request. Drop the client's TLS state to save memory."""
     raw = socket.create_connection((node.host, node.port), timeout=30 * PATIENCE)
     inbound, outbound = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = node.trust.wrap_bio(inbound, outbound, server_hostname=node.host) if node.trust else None
@@ -87,7 +87,7 @@ def asked_once(node: NodeProcess) -> socket.socket:
 
 
 def number(node: NodeProcess, name: str) -> float:
-    """A metric of the node."""
+    """Return the value of one of the node's metrics."""
     import httpx
 
     text = httpx.get(f"{node.url}/metrics", verify=node.trust or True, timeout=30 * PATIENCE).text
@@ -119,7 +119,7 @@ def test_ten_thousand_idle_connections_cost_bounded_memory_and_keep_nobody_out(
             f"{kind}: {shown:.0f} open, {cut:.0f} cut, {grown >> 20} MiB more, /health within {slowest * 1000:.0f} ms"
         )
         assert CAP * 0.9 < shown <= CAP
-        # On a busy machine the first ones have been idle for too long by then, and went for that.
+        # On a busy machine, the earliest connections have already been closed by the idle timeout.
         assert cut > 0
         assert grown < CAP * MOST_BYTES[kind] + (64 << 20)
         assert node.get("/status")["ready"]

@@ -1,4 +1,4 @@
-"""Nodes whose disks are full, read-only or forbidden wait, say so, and go on by themselves. Real processes."""
+"""Real nodes with a full, read-only or inaccessible disk wait, report the cause, and recover automatically."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.disks import fill, make_read_only, small_disk
 
 pytestmark = pytest.mark.cluster
 
-#: what nobody may be told whose files are sound
+#: Words that must not appear in the advice when the files are intact.
 THROW_AWAY = ("move", "voters remove", "delete", "damaged")
 
 
@@ -54,7 +54,7 @@ def is_ready(node: NodeProcess) -> bool:
 
 
 def why_not(node: NodeProcess, part: str) -> str:
-    """Why a node is not ready, once the reason has `part`; it is alive then, and its log says the same."""
+    """Return the node's not-ready reason once it contains `part`. Check that the node is alive and logs it."""
 
     def look() -> str:
         said = httpx.get(f"{node.url}/ready").json()["reason"]
@@ -99,7 +99,8 @@ def test_a_voter_that_is_started_on_a_full_disk_waits_and_goes_on_by_itself(vote
 def test_a_voter_whose_disk_fills_up_while_it_writes_keeps_what_it_acknowledged(voter: NodeProcess) -> None:
     voter.start()
     eventually(lambda: is_ready(voter), "the voter")
-    # A leader below its reserve takes no commands, but a voter writes what its leader sends. Here it is alone.
+    # A leader below its disk reserve rejects commands, but other voters write what the leader sends. This voter is the
+    # only one.
     assert add(voter, "kept")
     fill(voter.folder / "filler")
     eventually(lambda: trouble(errno.ENOSPC) in voter.log or "event=disk_full" in voter.log, "the voter to notice")
@@ -133,7 +134,7 @@ def test_a_voter_whose_journal_cannot_be_written_leaves_the_others_alone_and_ret
                 node.start()
             eventually(lambda: all(map(is_ready, cluster.nodes.values())), "the voters")
             fill(disk / "filler")
-            # More than the write-ahead log has room for.
+            # This exceeds the space left in the write-ahead log.
             long = {"value": {"argv": ["x" * 4_000] * 12}}
             for n in range(120):
                 url = f"{second.url}/settings/template/{n}"

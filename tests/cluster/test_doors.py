@@ -1,4 +1,4 @@
-"""What a person meets at the door: clear refusals, the same truth everywhere, the dump on and off line."""
+"""User-facing behavior of real nodes: clear errors, consistent reads on every node, and online and offline dumps."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_the_dump_is_the_same_live_and_offline(cluster: TestCluster) -> None:
     assert live.returncode == 0, live.stderr
     shown = json.loads(live.stdout)
     assert "dumped" in shown["tables"]["work"]
-    # That an entry is committed is written down with a later one, so the newest is not known to be after a kill.
+    # An entry's commit is persisted with a later entry, so after a kill the newest entry is not known to be committed.
     eventually(lambda: voter.get("/raft/state")["applied"] > shown["index"] + 1, "entries after the dump")
     voter.kill()
     try:

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.cluster
 
 
 class Operator:
-    """Somebody with three machines, each with an address and a home of its own."""
+    """An operator with three machines, each with its own address and home directory."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -55,7 +55,7 @@ class Operator:
         return f"{name}=ssh -i {server.key_file} -p {server.port} {server.user}@{server.address}"
 
     def environment(self, who: str) -> dict[str, str]:
-        """Return the environment of a shell that knows of no cluster."""
+        """Return a shell environment with no cluster configured."""
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("RINGRIFT_")}
         return {**inherited, "HOME": str(self.folder / who)}
 
@@ -66,7 +66,7 @@ class Operator:
             stderr=subprocess.STDOUT,
             text=True,
             env=self.environment("operator"),
-            # Tests that run in the background ignore Ctrl-C, and so would the command.
+            # Background test runs ignore SIGINT, and the command would inherit that.
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
         )
 
@@ -133,13 +133,13 @@ def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(oper
         assert process.returncode == 130
     assert operator.processes() == {}
 
-    # A machine that is off.
+    # One machine is powered off.
     operator.machines["b"].kill()
     assert "! b: " in operator.run(*operator.create(), code=1)
     assert operator.processes() == {}
     operator.machines["b"].start()
 
-    # A node that cannot start: the others make the cluster, and wait for it.
+    # One node cannot start; the others form the cluster and wait for it.
     (operator.node("c") / "data").touch()
     partial = operator.run_json(*operator.create(), code=1)[-1]
     assert [*partial["missing"], *partial["down"]] == ["c"]
@@ -161,10 +161,10 @@ def test_a_cluster_takes_one_command_which_goes_on_where_it_was_interrupted(oper
 
     eventually(lambda: machines_up() == {"a", "b", "c", "gpu-1"}, "all machines to be up")
 
-    # The log knows how to log in, with which host key too.
+    # The cluster state stores the login details, including the host key.
     operator.run("fleet", "install", "a")
 
-    # Once more it changes nothing, and nobody else gets a second cluster there.
+    # Repeating the command changes nothing, and another user cannot create a second cluster on these machines.
     after = operator.processes()
     assert operator.run_json(*operator.create())[-1]["missing"] == []
     (operator.folder / "other").mkdir()
@@ -228,7 +228,7 @@ def test_a_release_reaches_every_node_under_load_and_no_job_is_lost(operator: Op
         assert not events
         assert all(client.work(name).work.attempts == 1 for name in added)
 
-    # Without a majority of the voters nothing is committed; both commands bring them back.
+    # Nothing is committed without a quorum; both commands restart the stopped voters.
     for name in "bc":
         for process in ("keep", "node"):
             os.kill(int((operator.node(name) / f"{process}.pid").read_text()), signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""Hosts without an agent in a cluster of real processes: a tournament on two of them, by way of their gateway."""
+"""A tournament on two agentless SSH hosts, run through their gateway in a cluster of real processes."""
 
 from __future__ import annotations
 

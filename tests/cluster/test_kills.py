@@ -37,7 +37,7 @@ def work_of(node: NodeProcess, work: str) -> dict[str, Any]:
 
 
 def workload_of(work: str) -> psutil.Process | None:
-    """The stand-in process that runs for an item, if there is one."""
+    """Return the stub process that is running for an item, or None."""
     for process in psutil.process_iter(["cmdline"]):
         line = process.info["cmdline"] or []
         # The shell's forks have its command line until they run `sleep`.
@@ -72,7 +72,7 @@ def _all_work(node: NodeProcess) -> list[dict[str, Any]]:
     return list(node.get("/state/dump?table=work")["tables"]["work"].values())
 
 
-#: the one whose name is first wins all games
+#: The player whose name comes first wins every game.
 ARENA = """import sys, time
 a, b, groups = sys.argv[1:]
 time.sleep(0.5)

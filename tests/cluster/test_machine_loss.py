@@ -21,7 +21,7 @@ from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
 
-#: saves twice a second behind a symbolic link, and completes when it finds what an earlier attempt left
+#: Saves twice per second through a symbolic link, and completes if it finds a checkpoint from an earlier attempt.
 COUNTS = """
 import itertools, json, os, sys, time
 if os.path.exists("checkpoint/latest"):
@@ -71,7 +71,7 @@ def test_a_job_whose_machine_is_killed_resumes_elsewhere_from_its_last_uploaded_
     voter = cluster.nodes["v1"]
     voter.propose(
         ChangeSetting("timing", settings_codec.encode(TIMING)),
-        # The periodic copying of files must not be what saves the checkpoint.
+        # Ensure that periodic artifact replication is not what saves the checkpoint.
         ChangeSetting("artifacts", settings_codec.encode(Artifacts(collect_ms=3_600_000))),
         ChangeSetting("template/counts", settings_codec.encode(Template(argv=(sys.executable, "-c", COUNTS)))),
         AddWork("w", "task", template="counts"),

@@ -1,4 +1,4 @@
-"""Followers that nobody can dial: everything that is asked of them comes through the connections they opened."""
+"""Followers behind NAT: all requests reach them through the reverse tunnels that they opened."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from tests.nemesis.network import CLIENTS, Network, missing, sweep
 from tests.support.cluster import PATIENCE, NodeProcess, TestCluster, eventually, free_ports
 from tests.support.preloaded import run_cli
 
-#: says a line now and then until it is enough, and leaves a file
+#: Prints lines periodically, then writes a file.
 TALKER = """
 import json, os, pathlib, sys, time
 folder = pathlib.Path(os.environ["RINGRIFT_JOB_DIR"])
@@ -46,7 +46,7 @@ result = {"counts": counts, "outputs": [{"path": "games.txt", "kind": "games", "
 
 @dataclass
 class HiddenCluster(NemesisCluster):
-    """Voters that everybody can dial, and followers that can only dial out; TLS and tokens everywhere."""
+    """A cluster with reachable voters and followers that can only connect outward. All nodes use TLS and tokens."""
 
     __test__ = False
 
@@ -107,7 +107,7 @@ class HiddenCluster(NemesisCluster):
         }
 
     def command(self, place: str, *arguments: str) -> subprocess.Popen[str]:
-        """Start `ringrift-node` at a place of the network."""
+        """Start `ringrift-node` at the given network location."""
         launcher = self.network.launcher(place) if self.network else ()
         return subprocess.Popen(
             [*launcher, sys.executable, "-m", "ringrift_cluster", *arguments],
@@ -129,7 +129,7 @@ class HiddenCluster(NemesisCluster):
         return ",".join(node.url for node in self.voter_nodes if node.alive)
 
     def channels(self) -> dict[str, str]:
-        """Which voter has each follower's channel."""
+        """Return the voter that holds each follower's tunnel."""
         found = next(node for node in self.voter_nodes if node.alive).get("/relay/status")
         return {row["node_id"]: row["voter"] for row in found["channels"]}
 
@@ -143,7 +143,7 @@ class HiddenCluster(NemesisCluster):
 
 
 def in_a_thread(work: Callable[[], None]) -> None:
-    """A thread that enters a namespace does not come back, and this process goes on in its own."""
+    """Run `work` in a separate thread, because a thread that enters a network namespace cannot return from it."""
     failed: list[BaseException] = []
 
     def run() -> None:
@@ -161,7 +161,7 @@ def in_a_thread(work: Callable[[], None]) -> None:
 
 @contextlib.contextmanager
 def hidden(folder: Path) -> Iterator[HiddenCluster]:
-    """The cluster, run from the clients' namespace, which this thread is in from now on."""
+    """Yield the cluster, after moving the current thread into the clients' network namespace permanently."""
     names = HiddenCluster.names(3, 2)
     with Network(names, 1) as network, network.rules(towards([CLIENTS, *names], ["f1", "f2"], SHUT)):
         made = HiddenCluster(folder, network=network, credentials=Credentials(folder))
@@ -212,7 +212,7 @@ def _use_the_channel(cluster: HiddenCluster) -> None:
 
 
 def _its_log_is_followed_while_its_voter_dies(cluster: HiddenCluster) -> None:
-    """Live, through another follower that cannot be dialled either; then its file is at a voter."""
+    """Stream a job log through another follower behind NAT, then check that the job's artifact reaches a voter."""
     enough = cluster.folder / "enough-one"
     job = cluster.add("one", enough)
     eventually(lambda: cluster.job(job)["actual"] == "running", "the job to run")

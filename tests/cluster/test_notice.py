@@ -1,4 +1,4 @@
-"""A machine that its provider takes away: its work goes on on another one, from the checkpoint that it sent away."""
+"""After a preemption notice, a job resumes on another machine from the checkpoint that was uploaded."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
 
-#: runs until it is stopped, and completes when it finds what an earlier attempt left
+#: Runs until stopped, and completes if it finds a checkpoint from an earlier attempt.
 RESUMES = """
 import json, os, signal, sys, time
 if os.path.exists("checkpoint/at"):
@@ -34,7 +34,7 @@ time.sleep(600)
 
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestCluster]:
-    """One voter and two followers, which look for a notice as often as the test's parameter says."""
+    """Yield one voter and two followers that poll for a preemption notice at the parametrized interval."""
     made = TestCluster(tmp_path, voters=1, followers=2)
     made.lay_out()
     for name in ("f1", "f2"):
@@ -49,7 +49,7 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[TestClus
 
 
 def running_on(cluster: TestCluster) -> NodeProcess:
-    """Begin the item, and pause the cluster, so that nobody fetches its files from the machine while that is there."""
+    """Start the item, then pause the cluster so that no other node fetches its files before the preemption."""
     voter = cluster.nodes["v1"]
     argv = (sys.executable, "-c", RESUMES.replace("{", "{{").replace("}", "}}"))
     voter.propose(
@@ -101,7 +101,7 @@ def test_work_of_a_machine_that_is_taken_away_goes_on_on_another_one_from_its_ch
 
 @pytest.mark.parametrize("cluster", ["3600"], indirect=True)
 def test_a_node_that_is_stopped_together_with_its_notice_saves_its_jobs_before_it_ends(cluster: TestCluster) -> None:
-    """As Google does it: the notice comes with the signal to shut down."""
+    """On Google Cloud, the preemption notice arrives together with the shutdown signal."""
     first = running_on(cluster)
     (cluster.folder / f"{first.name}.notice").write_text("now")
     assert first.terminate(60.0) == 0

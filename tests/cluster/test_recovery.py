@@ -1,4 +1,4 @@
-"""Backups of a live cluster, new clusters from them, and the way back from lost quorum. Real processes."""
+"""Backup of a running cluster, restore into a new cluster, and recovery from quorum loss, with real processes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.cluster
 
 
 def cli(*words: str, code: int = 0) -> str:
-    """The command line in this process: starting Python takes longer than what is asked."""
+    """Run the CLI in this process, because interpreter startup would take longer than the command."""
     ended = CliRunner().invoke(app, list(words))
     assert ended.exit_code == code, f"{ended.output} {ended.exception}"
     return ended.stdout if code == 0 else ended.output
@@ -53,7 +53,7 @@ def test_a_backup_under_load_is_the_state_of_one_entry_and_a_new_cluster_goes_on
     index = str(taken["index"])
 
     def live() -> Any:
-        """The voter's own files tell what the state was at that entry."""
+        """Read the state at the backup's index from the voter's own files."""
         return json.loads(
             cli("state", "dump", "--json", "--data-dir", str(cluster.nodes["v3"].folder), "--index", index)
         )
@@ -107,14 +107,14 @@ def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster:
     assert kept <= work_of(again)
     assert add(again, "new")
 
-    # A follower notices, leaves, and begins anew in the new cluster.
+    # A follower detects the recovery, exits, and reinitializes in the new cluster.
     assert follower.process is not None
     assert follower.process.wait(30 * PATIENCE) == 75
     assert "cluster_changed" in follower.log
     follower.start()
     eventually(lambda: "new" in work_of(follower), "the follower to follow the new cluster", 60.0)
 
-    # A lost voter that comes back on its old files is not let in, and changes nothing.
+    # A lost voter that returns with its old files is rejected and changes nothing.
     lost = cluster.nodes["v1"]
     lost.start()
     eventually(lambda: any(old in s for s in lost.get("/status")["refused"].values()), "a refusal", 30.0)
@@ -122,12 +122,12 @@ def test_a_cluster_that_lost_two_of_three_voters_goes_on_from_the_third(cluster:
     lost.kill()
     assert again.get("/status")["voters"] == ["v2"]
 
-    # Without them it comes as a follower, and is made a voter again.
+    # Without its old files, the node joins as a follower and is promoted to voter again.
     (lost.folder / "raft").rename(lost.folder / "raft.old")
     lost.start()
     eventually(lambda: lost.get("/status")["ready"], "the replaced voter to follow", 60.0)
     eventually(lambda: status_of(again, "v1") == "alive", "the replaced voter to be heard", 60.0)
     cli("voters", "add", "v1", "--api", again.url)
     eventually(lambda: lost.get("/status")["voters"] == ["v1", "v2"], "the voter to know that it counts", 60.0)
-    # It begins again as a voter.
+    # The node restarts as a voter.
     eventually(lambda: "new" in work_of(lost), "the voter to answer with the work", 30.0)

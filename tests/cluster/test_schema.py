@@ -1,4 +1,4 @@
-"""Requests made up from the OpenAPI document, right and wrong ones, against a running voter and a follower.
+"""Sends valid and invalid requests, generated from the OpenAPI document, to a running voter and a follower.
 
 `make test` sends one valid request to each operation and an invalid one to a sample of them. `make fuzz` sends many of
 both kinds (`RINGRIFT_FUZZ_EXAMPLES`). schemathesis is imported lazily, because every worker collects this module.
@@ -27,11 +27,11 @@ EXAMPLES = int(os.environ.get("RINGRIFT_FUZZ_EXAMPLES", "100"))
 TOKEN = "the token of this test"
 WITH_TOKEN = {"authorization": f"Bearer {TOKEN}"}
 LONG = pytest.mark.long("fuzz")
-#: codes with which a node may answer 502, 503 and 504
+#: Error codes that are allowed in 502, 503 and 504 responses.
 UNAVAILABLE = {
     "no_leader", "stale", "read_only", "halted", "not_ready", "outcome_unknown", "unreachable", "no_channel",
 }  # fmt: skip
-#: they end the node, run what they are told to, or go on until the caller leaves, as they should
+#: Operations that by design stop the node, run arbitrary commands, or stream until the client disconnects.
 NOT_CALLED = {
     ("POST", "/admin/shutdown"),
     ("POST", "/admin/restart"),
@@ -49,7 +49,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     made = TestCluster(tmp_path_factory.mktemp("schema"), voters=1, followers=1, token=TOKEN)
     try:
         made.start()
-        # Each node makes itself a token after its start.
+        # Each node creates its own token after startup.
         voter = made.nodes["v1"]
         eventually(lambda: voter.get("/tokens")["total"] == 2, "the tokens of both nodes")
         yield made
@@ -58,7 +58,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 
 
 def short(case: Case) -> Case:
-    """The same request without its patience: what waits is another test's."""
+    """Return the request with waiting disabled; other tests cover waiting."""
     query: dict[str, Any] = dict(case.query or {})
     for name in ("wait", "timeout"):
         if isinstance(query.get(name), int | float) and query[name] > 0.2:
@@ -159,7 +159,8 @@ def test_without_the_token_nothing_is_written(cluster: TestCluster, examples: in
             assert answer.status_code == 401, f"{case.method} {case.path} answered {answer.status_code}"
             refused.append(answer.status_code)
 
-    # Beats, the clock and what is under way go on by themselves; what requests make is a row of these tables.
+    # Heartbeats, the clock and running jobs change the state anyway, so compare only the tables that requests add rows
+    # to.
     tables = ("work", "models", "matches", "gauntlets", "artifacts", "tokens")
     voter = cluster.nodes["v1"]
 

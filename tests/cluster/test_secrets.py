@@ -1,4 +1,4 @@
-"""A guarded node and its follower at work: their secrets are in their own files and nowhere else."""
+"""The secrets of a secured voter and its follower appear only in their designated files."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Guarded:
         )  # fmt: skip
         self.http = httpx.Client(verify=client_context(self.authority.ca), timeout=15.0)
         self.said: list[str] = []
-        # The environment is how a service manager hands them over; workloads must not inherit it.
+        # A service manager passes secrets through the environment; workloads must not inherit them.
         monkeypatch.setenv("RINGRIFT_CLUSTER_AUTH_TOKEN", self.secrets["root"])
         monkeypatch.setenv("RINGRIFT_CLUSTER_SECRET", self.secrets["cluster"])
         self.voter.start()
@@ -66,7 +66,7 @@ class Guarded:
         self.wait_for(self.voter)
 
     def ask(self, node: NodeProcess, method: str, path: str, token: str = "root", **more: Any) -> httpx.Response:
-        """One request under a token's name (or any text); what was said is kept."""
+        """Send a request with a named token (or a literal token string) and record the response."""
         headers = {"authorization": f"Bearer {self.secrets.get(token, token)}"}
         answer = self.http.request(method, f"https://127.0.0.1:{node.port}{path}", headers=headers, **more)
         self.said.append(answer.text)
@@ -96,7 +96,7 @@ def guarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.Fix
 
 
 def work_on(guarded: Guarded) -> None:
-    """An item is run by the voter; while it runs, its processes are looked at."""
+    """Run an item on the voter and inspect its processes while it runs."""
     release = guarded.folder / "release"
     script = f'until [ -e {release} ]; do sleep 0.1; done; exec "$@"'
     workload = ("{python}", str(WORKLOAD), "--games", "2", "--seconds", "0.1", "--name", "{work}")
@@ -217,7 +217,7 @@ def test_a_follower_never_makes_the_token_of_the_person_in_its_shell_its_own(
         return {row["name"]: row["bought_with"] for row in rows}
 
     assert "node:f1" not in tokens()
-    # Started again, it has a token of its own and needs no other.
+    # After a restart, the follower has its own token and needs no other.
     for follower.flags in (joining, joining[:-2]):
         earlier_log = follower.log
         follower.start()

@@ -22,7 +22,7 @@ TOKEN = "operators-own-secret"
 
 @pytest.fixture
 def plain(tmp_path: Path) -> Iterator[TestCluster]:
-    """Three voters and a follower without TLS; voters know each other by the cluster's secret."""
+    """Yield three voters and a follower without TLS. The voters authenticate each other with the cluster secret."""
     cluster = TestCluster(tmp_path, voters=3, followers=1, cpu_slots=0, token=TOKEN)
     cluster.lay_out()
     secret = tmp_path / "secret"
@@ -60,7 +60,7 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
             flags = (*node.flags, "--tls-cert", str(files.cert), "--tls-key", str(files.key), "--tls-ca", str(files.ca))
             moving = restart(plain, name, flags=(*flags, "--tls-transition"))
             assert "tls_transition" in str(moving.get("/status")["complaints"])
-            # It takes both from now on.
+            # The node now accepts both HTTP and HTTPS.
             assert httpx.get(f"https://127.0.0.1:{node.port}/health", verify=trust).status_code == 200
             load.goes_on()
         load.addresses = https
@@ -83,7 +83,7 @@ def test_voters_and_followers_move_to_tls_one_after_the_other_under_load(plain: 
         return True
 
     eventually(everyone_is_https, "every address of the log to be under https", 60.0)
-    # A follower's writes go to the voters with their tokens again.
+    # The follower again forwards writes to the voters with their tokens.
     follower = plain.nodes["f1"]
     with Client(follower.url, token=TOKEN, ca=authority.ca, retry_s=30.0) as client:
         client.work_add(NewWork(work_id="through-the-follower", work_type="load"))

@@ -17,7 +17,7 @@ from tests.support.cluster import NodeProcess, TestCluster, eventually
 
 pytestmark = pytest.mark.cluster
 
-#: A model is the list of its trainings, so its content shows where it came from.
+#: A model file lists its training runs, so its content shows its provenance.
 PROGRAMS = {
     "init.py": "import sys; open(sys.argv[1], 'w').write('first')",
     "play.py": "import sys, uuid; open(sys.argv[2], 'w').writelines(f'{uuid.uuid4()}\\n' for _ in range(3))",
@@ -91,7 +91,7 @@ def test_training_continues_from_the_champion_after_every_machine_is_lost(
     cli("workload", "adopt", str(checkout), "--no-gpus", "--no-try", "--json", *api)
     eventually(lambda: any(row["status"] == "former" for row in table(voter, "models")), "a promotion", 90.0)
 
-    # The hardest state to continue from: selfplay waits for a training whose games are about to be lost.
+    # The hardest state to recover from: self-play is waiting for a training job whose games are about to be lost.
     def is_training() -> bool:
         specs = [row["spec"] for row in table(voter, "work")]
         return any(spec["work_type"] == "training" and spec["needs"].get("cpu_slots") == 3 for spec in specs)

@@ -1,4 +1,4 @@
-"""Two releases in one cluster: nothing is refused before the level is raised, and it waits for everybody."""
+"""A mixed-release cluster keeps working, and the feature level is raised only after every node is upgraded."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def propose(node: NodeProcess, command: Any) -> httpx.Response:
 
 
 def noted(node: NodeProcess, note: str) -> httpx.Response:
-    """Set what only the next release knows of a setting."""
+    """Set a settings field that only the next release supports."""
     value = {"enabled": True, "note": note}
     return httpx.put(f"{node.url}/settings/controller/placement", json={"value": value}, timeout=15)
 
@@ -85,12 +85,12 @@ def test_a_rolling_upgrade_uses_nothing_new_before_every_node_can(mixed: TestClu
     for name in order:
         upgrade(mixed, name)
         goes_on()
-        # The leader may be of either release: both keep the entry out that an older node could not read.
+        # A leader of either release rejects an entry that an older node could not decode.
         refused = salute(mixed.nodes[name])
         assert not refused.is_success
         assert f"ringrift-node feature-level {LEVEL}" in noted(mixed.nodes[name], "new").json()["detail"]
         assert noted(mixed.nodes[name], "").is_success
-        # Where no door keeps it out of the log, the replicas refuse it alike.
+        # If the entry bypasses API validation and reaches the Raft log, all replicas reject it identically.
         past_the_door = propose(mixed.nodes[name], ChangeSetting("controller/placement", '{"note":"new"}'))
         (result,) = msgspec.msgpack.decode(past_the_door.content)["results"]
         assert result["code"] == Code.INVALID

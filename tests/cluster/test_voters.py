@@ -1,4 +1,4 @@
-"""Voters that are added, replaced and removed while clients work: none of them sees a failure."""
+"""Adding, replacing and removing voters under load causes no client errors."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.cluster import NodeProcess, TestCluster, eventually, free_por
 from tests.support.load import Load
 
 pytestmark = pytest.mark.cluster
-#: the operator's token, which no node but the voters sees
+#: The operator's token, which only the voters see.
 TOKEN = "operators-own-secret"
 
 
@@ -33,7 +33,7 @@ def grown(tmp_path: Path) -> Iterator[TestCluster]:
 
 
 def everyone_counts(cluster: TestCluster, *names: str) -> None:
-    """All nodes agree on who votes, wherever one looks."""
+    """Check that all nodes report the same set of voters."""
 
     def agreed() -> bool:
         for node in cluster.living():
@@ -91,13 +91,13 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
         everyone_counts(grown, "f1", "f2", "v1")
         load.goes_on()
 
-        # A rolling restart: one after the other, each waits until the one before it is ready.
+        # Rolling restart: each node waits until the previous node is ready.
         for node in grown.nodes.values():
             restart(node)
             load.goes_on()
         everyone_counts(grown, "f1", "f2", "v1")
 
-        # A voter whose disk was lost is turned away until it is removed and added as a new member.
+        # A voter that lost its disk is rejected until it is removed and added as a new member.
         lost = grown.nodes["f2"]
         lost.kill()
         shutil.rmtree(lost.folder)
@@ -115,7 +115,7 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
         assert before != next(v.log_id for v in client.voters().voters if v.node_id == "f2")
         load.goes_on()
 
-        # The leader goes: it hands over first, and goes on as a follower.
+        # When the leader is removed, it transfers leadership first and continues as a follower.
         leader = grown.leader()
         rest = sorted({"f1", "f2", "v1"} - {leader.name})
         assert client.remove_voter(leader.name).voters == rest
@@ -125,7 +125,7 @@ def test_one_voter_grows_to_three_is_restarted_replaced_and_shrinks_under_load(g
         restart(leader)
         everyone_counts(grown, *rest)
 
-        # What remains must have a majority that answers.
+        # A majority of the remaining voters must be reachable.
         other = next(n for n in grown.nodes.values() if n.name in rest and n is not grown.leader())
         assert client.remove_voter(other.name).warning not in ("", first.warning)
         everyone_counts(grown, grown.leader().name)

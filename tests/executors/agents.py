@@ -1,4 +1,4 @@
-"""A node's agent on a cluster of one process, for tests."""
+"""Test helpers that run a node's agent against an in-process cluster."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ OPTIONS = AgentOptions(
 )
 
 
-#: says that it is up, and goes on once the test has made the file `go` in its folder: a process of its own has nothing
-#: else to wait for
+#: Prints `up`, then waits until the test creates the file `go` in the job folder.
 UNTIL_GO = """
 import os, time
 print("up", flush=True)
@@ -61,7 +60,7 @@ time.sleep(600)
 
 
 class Node:
-    """One node of the test: a data directory and the agent that uses it at the moment."""
+    """A test node: a data directory and the agent that currently uses it."""
 
     def __init__(self, cluster: MemoryCluster, data_dir: Path, **agent: Any) -> None:
         self.cluster = cluster
@@ -77,7 +76,7 @@ class Node:
         await eventually(lambda: self.agent.status().joined or self.task.done())
 
     async def crash(self) -> None:
-        """What a kill -9 of the node process leaves: no report, no goodbye, shims alive."""
+        """Simulate kill -9 of the node process: the agent reports nothing and its shims keep running."""
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
@@ -86,13 +85,13 @@ class Node:
         self.task = asyncio.create_task(self.agent.run())
 
     def granted(self, template: Template, **item: Any) -> Job:
-        """The job of a new item `w`, granted to this node."""
+        """Add the item `w`, assign it to this node, and return its job."""
         self.cluster.setting("template/t", template)
         self.cluster.add("w", "t", **item)
         return self.cluster.place("w", "n1")
 
     async def runs(self, code: str, **template: Any) -> Job:
-        """The job of a new item `w`, whose program has said `up`."""
+        """Start the item `w` and return its job once the program has printed `up`."""
         job = self.granted(program(code, **template))
         await self.says(job.job, "up")
         return job
@@ -124,7 +123,7 @@ async def node(data_dir: Path, timing: Timing = QUICK, **agent: Any) -> Any:
             await eventually(lambda: not any(a.is_alive for a in one.agent.runners.values()))
             await one.agent.stop()
         await asyncio.gather(one.task, return_exceptions=True)
-        # The guard of a killed shim looks twice before it goes.
+        # The guard process of a killed shim checks twice before it exits.
         await eventually(lambda: not strays_of(data_dir))
 
 

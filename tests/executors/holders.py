@@ -1,4 +1,4 @@
-"""Nodes that hold a file, well or badly."""
+"""Fake nodes that serve a file, correctly or with faults."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DIGEST = hashlib.sha256(DATA).hexdigest()
 
 
 class Holder:
-    """A node that serves one file, wrongly when it is told to."""
+    """A node that serves one file and can be configured to misbehave."""
 
     def __init__(
         self, data: bytes = DATA, status: int = 0, break_after: int = 0, ignore_range: bool = False, grow: int = 0

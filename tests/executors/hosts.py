@@ -1,4 +1,4 @@
-"""A gateway with one host behind it that a test may cut off, and the cluster that both are peers of."""
+"""Test helpers: a gateway, an SSH host that a test can disconnect, and their cluster."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class Site:
         self.task = asyncio.create_task(self.gateway.run())
 
     async def crash(self) -> None:
-        """What a kill -9 of the node process leaves."""
+        """Simulate kill -9 of the node process."""
         self.task.cancel()
         await asyncio.gather(self.task, return_exceptions=True)
 
@@ -133,7 +133,7 @@ async def site(server: Sshd, tmp_path: Path, keys: SshOptions | None = None, tim
         yield one
         for attempt in (left := one.runners):
             attempt.disown()
-        # The program of one that is still being prepared may run already.
+        # The program of an attempt that is still being prepared may already be running.
         await eventually(lambda: not any(a.is_alive or a.phase is Phase.PREPARING for a in left))
     finally:
         await one.crash()

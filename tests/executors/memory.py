@@ -1,4 +1,4 @@
-"""A cluster of one process: the real state machine behind the protocol that the agent uses."""
+"""An in-process cluster: the real state machine behind the protocol that the agent uses."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ QUICK = Timing(
 
 
 class MemoryCluster:
-    """Applies what is proposed at once; can be cut off, and can answer after it has forgotten the asker."""
+    """Applies proposals immediately. Can simulate a disconnection and lost responses."""
 
     def __init__(self) -> None:
         self.machine = StateMachine()
         self.cut = False
-        #: why the replica says that its node should be given nothing new
+        #: The reason that the replica gives for assigning no new work to its node.
         self.unfit_because = ""
-        #: this many proposals take effect and are answered with OutcomeUnknown
+        #: Number of upcoming proposals that take effect but raise OutcomeUnknown.
         self.lose_answers = 0
         self.commands: list[Command] = []
         self.beats: list[Beat] = []
-        #: heartbeats and proposals that came while it was cut off
+        #: Number of heartbeats and proposals received while disconnected.
         self.refused = 0
         self.refused_proposals = 0
         self._began = time.monotonic()

@@ -1,4 +1,4 @@
-"""The stand-in driver library, compiled for the test, behind the real binding in this process."""
+"""A fake NVML library, compiled for the tests and loaded in this process through the real binding."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def compiled(folder: Path) -> Path:
 
 
 class Driver:
-    """What the machine has; lines of the script that fake_nvml.c plays."""
+    """The simulated GPUs, described by the script that fake_nvml.c executes."""
 
     def __init__(self, script: Path, library: ctypes.CDLL) -> None:
         self._script = script
@@ -37,7 +37,7 @@ class Driver:
         beside.replace(self._script)  # an agent may read it at any time
 
     def sessions(self) -> int:
-        """How many NVML sessions were begun."""
+        """Return the number of NVML sessions started."""
         return ctypes.c_int.in_dll(self._library, "fake_sessions").value
 
 

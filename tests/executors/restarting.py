@@ -1,4 +1,4 @@
-"""Programs that fail, and nodes on which they are started again."""
+"""Test helpers: failing programs and nodes that restart them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from statemachine.settings.templates import Restart
 from tests.executors.agents import Node, program
 from tests.executors.memory import MemoryCluster
 
-#: fails until it has been started as often as its parameter says; the count is kept outside of its folders
+#: Fails until it has been started the number of times given by its parameter. The count is stored outside the job
+#: folders.
 FLAKY = """
 import json, os, sys
 tries = os.environ["TRIES"]
@@ -49,12 +50,12 @@ def starts(tmp_path: Path) -> list[str]:
 
 
 def restarting(one: Node, count: int = 1) -> bool:
-    """Whether it waits for this restart, and the cluster and the state database know it."""
+    """Return whether the node is waiting for restart number `count` and both cluster and state database show it."""
     row = one.cluster.state.jobs["w.1"]
     return row.times_restarted == count and one.agent.status().waiting == 1
 
 
 def end_wait(one: Node) -> None:
-    """Make the restart that the node waits for due now."""
+    """Make the node's pending restart due immediately."""
     (runner,) = one.agent.runners.values()
     runner.restarts.due_s = one.agent.context.clock.boot_s()

@@ -1,4 +1,4 @@
-"""A game for programs that people play against, as the manual has it."""
+"""The manual's example game for interactive play."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ MANUAL = Path(__file__).parents[2] / "docs/engine.md"
 
 
 def program(folder: Path) -> Template:
-    """The example of the manual, in a file."""
+    """Write the manual's example program to a file and return its template."""
     _, _, rest = MANUAL.read_text().partition("[play]")
     _, _, rest = rest.partition("```python\n")
     path = folder / "sticks.py"

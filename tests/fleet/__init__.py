@@ -1,1 +1,1 @@
-"""A described fleet of GPU machines in virtual time, with the real policies and the real state machine."""
+"""Simulates a GPU fleet from a description in virtual time, with the real controllers and state machine."""

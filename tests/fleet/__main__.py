@@ -1,4 +1,4 @@
-"""`make fleet`: what a fleet of unlike GPUs does in some hours of virtual time."""
+"""`make fleet`: simulate a fleet of mixed GPUs for several hours of virtual time."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ STEP_S = 360
 EXPORTS = 3
 #: A window ends with a whole file, and files arrive between two retention passes.
 TOLERANCE = 1.1
-#: what the simulated selfplay writes
+#: Size of one simulated self-play game.
 BYTES_PER_GAME = 100
 
 
@@ -29,9 +29,9 @@ class LongRun(Simulation):
     def __init__(self, seed: int = 1, **training: Any) -> None:
         description = read()
         description["machines"] = [machine for machine in description["machines"] if machine["name"] == "4090"]
-        # A start would take a whole step.
+        # Any startup time would be rounded up to a whole step.
         description["jobs"]["start_s"] = 0
-        # Nodes are heard once in a step.
+        # Nodes send one heartbeat per step.
         silence_ms = 10 * STEP_S * 1_000
         description["settings"] = {
             "timing": {
@@ -47,13 +47,13 @@ class LongRun(Simulation):
             changes = {"steps": [export], "training": training} if key in CONFIGS else {"enabled": False}
             self.change(f"config/{key}", changes)
         self.fleet.policies = [policy for policy in self.fleet.policies if policy is not expire_artifacts]
-        #: of each config's latest export: the games that the settings ask for, and the games and files that it read
+        #: For each config's latest export: games required by the settings, games read, and files read.
         self.last_read = dict.fromkeys(CONFIGS, (0, 0, 0))
-        #: the most that any config has stored, in windows
+        #: Peak storage of any config, as a multiple of its training window.
         self.most_windows = 0.0
 
     def window(self, key: str, games: int | None = None) -> int:
-        """Return the size of a config's window in games, now or when so many had been played."""
+        """Return a config's training window in games, either now or after `games` games had been played."""
         state = self.fleet.state
         return window_games(state.configs()[key].training, state.totals[key].games if games is None else games)
 
@@ -86,7 +86,7 @@ class LongRun(Simulation):
             self.most_windows = max(self.most_windows, windows)
 
     def report_days(self, days: int) -> Iterator[str]:
-        """Run for so many days, and yield a table about the first config as it grows."""
+        """Run for `days` days, and yield the rows of a table about the first config as they become available."""
         key, state = CONFIGS[0], self.fleet.state
         yield f"{len(self.cards)} GPUs; files and models of both configs, the other columns of {key}"
         yield "day   files  models    window  games read  files read  exports  stored windows  retention ms"

@@ -1,4 +1,4 @@
-"""A fleet in virtual time: jobs take as long as their card needs, all decisions are the product's own."""
+"""Simulates a fleet in virtual time. Job durations depend on the GPU; the real controllers make all decisions."""
 
 from __future__ import annotations
 
@@ -25,42 +25,42 @@ from tests.support.fleet import Fleet
 
 DEFAULT = Path(__file__).with_name("fleet.toml")
 GIB = 1 << 30
-#: a node tells its heartbeat so often, and the policies decide then
+#: Interval between heartbeats and between controller passes.
 STEP_S = 10
 TICK_S = 2
-#: the power of the fastest card that the durations are told for
+#: Compute power of the fastest GPU, to which job durations refer.
 FASTEST = 2000
 
 
 @dataclass
 class Card:
-    """One GPU and what it did."""
+    """One GPU and its usage statistics."""
 
     name: str
-    #: beside the fastest card
+    #: Speed relative to the fastest GPU.
     speed: float
     power: int
     busy_s: float = 0
-    #: while a job had it and did not compute yet
+    #: Time assigned to jobs that had not started computing yet.
     starting_s: float = 0
     work: dict[str, int] = field(default_factory=lambda: defaultdict(int))
 
 
 @dataclass
 class Config:
-    """What one game config got."""
+    """Statistics of the work done for one game config."""
 
     weight: int
-    #: seconds that the fastest card would have needed for its work
+    #: Total work, in seconds on the fastest GPU.
     work_s: float = 0
     last_games_s: float = 0
-    #: between two selfplay jobs that brought games
+    #: Longest gap between two self-play jobs that produced games.
     longest_without_s: float = 0
 
 
 @dataclass
 class Running:
-    """A job in progress: seconds until it computes, then seconds of work on the fastest card."""
+    """A running job: its remaining startup seconds and its remaining work in seconds on the fastest GPU."""
 
     start_s: float
     left_s: float
@@ -68,7 +68,7 @@ class Running:
 
 
 class Simulation:
-    """The machines of a description, from their first minute on."""
+    """Simulates the machines of a fleet description, starting from their first minute."""
 
     def __init__(self, description: dict[str, Any], seed: int = 1, step_s: int = STEP_S) -> None:
         self.description = description
@@ -86,7 +86,7 @@ class Simulation:
         self.elapsed_s = 0.0
 
     def change(self, name: str, changes: dict[str, Any]) -> None:
-        """Change fields of a setting, those inside of others too."""
+        """Change fields of a setting, including nested fields."""
         row = self.fleet.state.settings.get(name)
         value = msgspec.json.encode(_merged(msgspec.json.decode(row.value) if row else {}, changes)).decode()
         (answer,) = self.fleet.apply(ChangeSetting(name, value))
@@ -94,7 +94,7 @@ class Simulation:
             raise ValueError(f"the setting {name!r} of the description is refused: {answer}")
 
     def branch(self, parent: str, names: list[str], hours: int) -> None:
-        """Have a config learn in other ways beside itself, each for so many hours of the fastest card."""
+        """Create experiment branches of a config, each with a budget of `hours` on the fastest GPU."""
         specs = tuple(BranchSpec(f"{parent}.{name}", parent, name, machine_ms=hours * 3_600_000) for name in names)
         (answer,) = self.fleet.apply(StartBranches(specs))
         if type(answer).__name__ != "Done":
@@ -103,7 +103,7 @@ class Simulation:
         self.configs |= {spec.branch: Config(weight, last_games_s=self.elapsed_s) for spec in specs}
 
     def _luck(self, name: str) -> float:
-        """How much faster or slower a kind of card is than its power tells; the same for all of its kind."""
+        """Return the factor by which a GPU model's real speed differs from its rated power."""
         spread = self.description["jobs"]["speed_differs_by"]
         return random.Random(name).uniform(1 - spread, 1 + spread)
 
@@ -125,7 +125,7 @@ class Simulation:
             config.longest_without_s = max(config.longest_without_s, self.elapsed_s - config.last_games_s)
 
     def step(self) -> None:
-        """Let the policies decide, then every job go on until the next heartbeat."""
+        """Run the controllers, then advance every job to the next heartbeat."""
         while self.fleet.decide(step_ms=0):
             pass
         self.elapsed_s += self.step_s
@@ -142,7 +142,7 @@ class Simulation:
         for uuid in {uuid for job in jobs for uuid in job.gpus} - sharers.keys():
             self.cards[uuid].starting_s += self.step_s
         for _ in range(self.step_s // TICK_S):
-            # One entry moves the cluster clock by no more than that.
+            # A single entry advances the cluster clock by at most one tick.
             self.fleet.apply(step_ms=TICK_S * 1_000)
         self.fleet.beat(step_ms=self.step_s % TICK_S * 1_000)
         for job in jobs:
@@ -207,7 +207,7 @@ class Simulation:
         self.fleet.apply(replace(result, counts=counts, outputs=outputs, stopped=True), step_ms=0)
 
     def verdicts_s(self) -> list[float]:
-        """From each trained model that was tested to the end of its first test, in seconds."""
+        """Return the seconds from each evaluated model's creation to the end of its first gating match."""
         state = self.fleet.state
         found = []
         for model in state.models.values():
@@ -217,22 +217,22 @@ class Simulation:
         return found
 
     def busy(self) -> float:
-        """The share of all GPU time in which a job computed."""
+        """Return the fraction of GPU time spent computing."""
         return sum(card.busy_s for card in self.cards.values()) / (self.elapsed_s * max(len(self.cards), 1))
 
     def starting(self) -> float:
-        """The share of all GPU time in which jobs only started."""
+        """Return the fraction of GPU time spent on job startup."""
         return sum(card.starting_s for card in self.cards.values()) / (self.elapsed_s * max(len(self.cards), 1))
 
     def classes(self) -> dict[str, list[Card]]:
-        """The cards by the name of their class, the strongest first."""
+        """Group the GPUs by class name, strongest class first."""
         found: dict[str, list[Card]] = defaultdict(list)
         for card in sorted(self.cards.values(), key=lambda card: (-card.power, card.name)):
             found[card.name].append(card)
         return dict(found)
 
     def report(self) -> str:
-        """What the fleet did, for people."""
+        """Return a human-readable summary of the simulation."""
         totals = self.fleet.state.totals
         used = sum(card.busy_s > 0 for card in self.cards.values())
         starved = [key for key, config in self.configs.items() if config.longest_without_s > 3_600]
@@ -278,5 +278,5 @@ def _merged(value: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
 
 
 def read(path: Path = DEFAULT) -> dict[str, Any]:
-    """The description of a fleet."""
+    """Read a fleet description."""
     return tomllib.loads(path.read_text())

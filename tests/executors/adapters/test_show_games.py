@@ -1,4 +1,4 @@
-"""Games of a RingRift checkout as positions, without the checkout."""
+"""Conversion of RingRift games to displayable positions, tested without a RingRift checkout."""
 
 from __future__ import annotations
 

@@ -88,7 +88,7 @@ async def test_an_attempt_of_an_unknown_release_is_ended_and_not_adopted(tmp_pat
 
 
 async def test_an_agent_of_the_first_release_can_read_what_is_kept_of_a_job(tmp_path: Path) -> None:
-    """So that a node which goes back to it goes on with its jobs."""
+    """A node that is downgraded to the first release must be able to continue its jobs."""
 
     async with node(tmp_path) as one:
         job = await one.runs(STUBBORN)
@@ -136,7 +136,7 @@ async def test_a_stop_of_jobs_before_anything_was_adopted_stops_what_an_earlier_
         await one.crash()
         assert strays_of(tmp_path)
         await one.again()
-        await asyncio.sleep(0)  # it runs, and has adopted nothing yet
+        await asyncio.sleep(0)  # The agent is running but has not reattached to any job yet.
         assert not one.agent.runners
         await one.agent.stop(stop_jobs=True)
         await one.task
@@ -176,7 +176,7 @@ async def test_a_node_process_that_is_killed_leaves_its_job_running_for_the_next
     cluster = MemoryCluster()
     cluster.setting("timing", QUICK)
     cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
-    first_steps(cluster)  # the same commands, so the same job under the same fence
+    first_steps(cluster)  # The same commands produce the same job with the same fencing token.
     one = Node(cluster, tmp_path)
     await one.joined()
     await eventually(lambda: cluster.state.jobs["w.1"].actual is Actual.RUNNING)

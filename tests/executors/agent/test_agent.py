@@ -111,7 +111,7 @@ async def test_a_view_older_than_one_acted_on_changes_nothing(tmp_path: Path) ->
 
 
 class ClockAhead(HostClock):
-    """The clock of the machine, which a test sets forward."""
+    """A host clock that the test can advance."""
 
     ahead_s = 0.0
 
@@ -161,7 +161,7 @@ async def test_grants_on_a_view_older_than_one_acted_on_are_handed_back_after_a_
         one.cluster.read = now
 
         def runs_both() -> bool:
-            # What was handed back waits for a moment before it is placed again.
+            # A requeued item is placed again only after a short delay.
             if one.cluster.work("late").status is WorkStatus.PENDING:
                 one.cluster.apply(PlaceWork("late", "n1", one.cluster.state.peers["n1"].incarnation))
             return one.agent.status().running == 2
@@ -236,13 +236,13 @@ async def test_many_attempts_leave_no_task_no_entry_and_no_row_of_theirs_behind(
             await eventually(lambda: len(one.cluster.state.index.live_jobs_of("n1")) < 6)
             one.cluster.place(f"w{number}", "n1")
             if not number:
-                # By then all parts of the agent have begun.
+                # By this point, all of the agent's components have started.
                 await eventually(lambda: one.agent.status().completed == 1 and not one.agent.runners)
                 before = len(asyncio.all_tasks())
         await eventually(lambda: one.agent.status().completed == 12 and not one.agent.runners)
         left = {task.get_name() for task in asyncio.all_tasks() if "attempt" in task.get_name()}
         assert left == set()
-        # The agent's own tasks come and go; each attempt would leave one.
+        # The agent's own task count fluctuates; a leak would add one task per attempt.
         await eventually(lambda: len(asyncio.all_tasks()) <= before + 6)
         assert one.agent.context.state_db.entries() == []
 
@@ -274,7 +274,7 @@ async def test_files_are_sent_away_though_the_first_try_finds_no_leader(tmp_path
             await reconcile()
 
         async def recorded(rules: Artifacts, *, at_once: bool) -> None:
-            if failures:  # a look that had begun before plans as usual
+            if failures:  # A pass that started earlier plans as usual.
                 planned.append(at_once)
             await plan(rules, at_once=at_once)
 

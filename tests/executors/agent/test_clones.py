@@ -33,7 +33,7 @@ async def test_a_copy_of_a_running_node_is_refused_and_its_job_goes_on(tmp_path:
         incarnation = original.agent.status().incarnation
         shutil.copytree(tmp_path / "original", tmp_path / "clone", ignore=shutil.ignore_patterns("jobs"))
         if boot_id:
-            # A disk image preserves the inode, so only the state machine can tell.
+            # A disk image preserves the inode, so only the state machine can detect the clone.
             (tmp_path / "clone" / "location").unlink()
         with pytest.raises(AgentRefused, match="--node-id"):
             await Node(original.cluster, tmp_path / "clone", boot_id=boot_id, options=LEVEL_4).task

@@ -1,4 +1,4 @@
-"""A random history of one node: crashes, kills, stops, lost answers, a cluster that cannot be reached."""
+"""A random history of one node: crashes, kills, stops, lost responses and an unreachable cluster."""
 
 from __future__ import annotations
 

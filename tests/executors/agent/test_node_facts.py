@@ -249,7 +249,7 @@ def test_a_gpu_whose_job_ends_during_a_slow_scan_has_no_fault_before_the_next_on
 def test_pages_that_the_kernel_keeps_after_a_job_are_neither_a_fault_nor_a_strangers(
     tmp_path: Path, driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a GH200 they stay allocated until others need them."""
+    """On a GH200, the pages stay allocated until another process needs them."""
     monkeypatch.setattr(node_facts, "GPU_SETTLE_S", 0.0)
 
     async def go() -> None:
@@ -269,7 +269,7 @@ def test_pages_that_the_kernel_keeps_after_a_job_are_neither_a_fault_nor_a_stran
 
 
 class Silent(NvmlScanner):
-    """One device that nobody has readings of."""
+    """A scanner with one device that provides no readings."""
 
     def __init__(self) -> None:
         super().__init__(None)
@@ -291,7 +291,7 @@ def test_a_gpu_that_shows_no_memory_is_free_again_after_each_job(
                 one.cluster.place(work, "n1", gpus=("MPS-0",))
                 await eventually(lambda work=work: one.cluster.work(work).status is WorkStatus.COMPLETED)
                 await eventually(lambda: not one.agent.runners and not one.agent.node.unsettled)
-                # The cluster may have heard of the moment in which it was not free yet.
+                # The cluster may have received a report from before the GPU was free.
                 await eventually(lambda: not one.cluster.state.peers["n1"].facts.gpus[0].fault)
             facts = await one.agent.node.facts()
             assert [(gpu.uuid, gpu.fault) for gpu in facts.gpus] == [("MPS-0", "")]

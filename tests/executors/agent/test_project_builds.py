@@ -1,4 +1,4 @@
-"""Projects that travel: a node fetches, unpacks and builds a version, and its jobs run in copies."""
+"""Code distribution: a node fetches, unpacks and builds a code version, and each job runs in its own copy."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ RUNS = Template(argv=("{python}", "{tree}/play.py"), project="othello")
 
 
 class Fleet:
-    """A node that has joined this minute, and another one that holds the versions."""
+    """A newly joined node and a second node that stores the code versions."""
 
     def __init__(self, one: Node, holders: list[Holder], log: Path) -> None:
         self.one, self.cluster, self.holders, self._log = one, one.cluster, holders, log
@@ -60,7 +60,7 @@ class Fleet:
         self.cluster.setting("template/t", RUNS)
 
     def select(self, *build: str, number: int = 1, play: str = PLAY) -> ProjectVersion:
-        """Add a version with this program and this build, which new jobs run."""
+        """Add a code version with this program and build, and select it for new jobs."""
         source = self._log.parent / f"source{number}"
         source.mkdir()
         (source / "play.py").write_text(play)
@@ -111,7 +111,7 @@ def fleet(tmp_path: Path) -> Iterator[Callable[[Callable[[Fleet], Any]], None]]:
 
 
 def building(one: Node) -> list[int]:
-    """The processes of builds."""
+    """Return the process IDs of running builds."""
     places = [str(path) for path in (one.data_dir / "projects").glob("*/build")]
     return [pid for place in places for pid in shim.find_marked(place, "RINGRIFT_JOB_DIR")]
 
@@ -252,7 +252,7 @@ def test_a_host_without_a_node_says_that_projects_do_not_travel_there(fleet: Any
 
 
 def meet(one: Fleet, new: ProjectVersion, old: ProjectVersion) -> dict[str, str]:
-    """Have one model meet itself, played by two versions; returns the players."""
+    """Play one model against itself under two code versions, and return the players."""
     one.cluster.setting("project/othello", ProjectVersions((old, new), new.digest))
     one.cluster.setting("template/answer", Template(("{python}", "{tree}/play.py", "{model}"), project="othello"))
     one.cluster.setting(f"template/{version_players.TEMPLATE}", version_players.template())

@@ -1,4 +1,4 @@
-"""A node process that dies while a program of it waits for its restart."""
+"""A node process dies while one of its programs is waiting to be restarted."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ async def test_a_failure_while_no_agent_was_there_is_followed_by_a_restart_of_th
 
         one.cluster.propose = proposed
         await one.again()
-        # It is judged before the cluster has heard of this agent, whose leases count from then on.
+        # The failure is handled before the cluster receives this agent's first heartbeat, from which its leases count.
         await eventually(lambda: any(isinstance(c, RestartJob | FailJob) for c in tried))
         one.cluster.cut = False
         await eventually(lambda: one.cluster.work("w").status is WorkStatus.COMPLETED)
@@ -148,14 +148,14 @@ async def test_a_node_process_that_is_killed_while_a_restart_waits_is_followed_b
     state_db = StateDb(tmp_path / "ledger.sqlite")
     (entry,) = state_db.entries()
     assert (entry.restarts, entry.reported) == (1, False)
-    # Nobody waits ten minutes here; what is tested is that the wait is the state database's.
+    # Shorten the 10-minute delay; the test checks that the delay is read from the state database.
     state_db.waits(entry.job, entry.fence, entry.restarts, host.HostClock().boot_s() + 0.2, entry.failure)
     state_db.close()
 
     cluster = MemoryCluster()
     cluster.setting("timing", QUICK)
     cluster.must(JoinPeer("n1", 1, host.boot_id(), "worker", "http://n1:1", PeerFacts(cpu_slots=1)))
-    job = place(cluster, tmp_path, 2, LATER)  # the same commands, so the same job under the same fence
+    job = place(cluster, tmp_path, 2, LATER)  # The same commands produce the same job with the same fencing token.
     cluster.must(RestartJob(job.job, job.fence, 1, "cuda", "CUDA error"))
     one = Node(cluster, tmp_path)
     await one.joined()

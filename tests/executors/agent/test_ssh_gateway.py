@@ -1,4 +1,4 @@
-"""Who speaks for a host: gateways and agents that follow each other, and hosts that come and go."""
+"""Ownership of an SSH host as gateways and agents replace each other and hosts are added or removed."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ def test_intent_and_handle_are_there_after_the_process_died(tmp_path: Path) -> N
     state_db.intend("b.1", 6, b"other", "/j/b", "boot", 13.5)
     state_db.handle("a.1", 5, ProcessIdentity("boot", 99, 1234))
     state_db.stopping("a.1", 5, "timeout")
-    again = StateDb(tmp_path / "l")  # the first one is not closed: its process was killed
+    again = StateDb(tmp_path / "l")  # The first database is left open, as if its process had been killed.
     a, b = again.entries()
     assert (a.job, a.fence, a.assignment, a.folder) == ("a.1", 5, b"assignment", "/j/a")
     assert (a.process, a.started_at_s, a.stop_cause, a.reported) == (

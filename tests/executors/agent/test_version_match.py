@@ -1,4 +1,4 @@
-"""Matches in which versions of a project's code play."""
+"""Matches between code versions of a project."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.executors import sticks
 
 
 def takes_one(folder: Path) -> Template:
-    """The game of the manual, by a player who does not think."""
+    """Return a template for the manual's example game, with a trivial player."""
     program = sticks.program(folder)
     path = Path(program.argv[1])
     careless = path.with_name("careless.py")
@@ -88,7 +88,7 @@ def test_a_program_that_does_not_tell_the_result_for_each_player_cannot_play(val
 
 
 def count_to(end: int, players: int, asked: list[str]):
-    """A game in which each player adds 1 or 2; who reaches the end wins."""
+    """Return a game in which each player adds 1 or 2, and the first to reach `end` wins."""
 
     def ask(side: str, moves: Sequence[str]) -> Turn:
         asked.append(side)

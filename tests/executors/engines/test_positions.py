@@ -1,4 +1,4 @@
-"""What programs print of games."""
+"""Parsing and rendering of the game positions that programs print."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Games that are copies of others, under other ids and times."""
+"""Detection of duplicate games that differ only in their IDs and timestamps."""
 
 from __future__ import annotations
 

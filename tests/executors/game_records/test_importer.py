@@ -1,4 +1,4 @@
-"""How many games a file has that was played elsewhere, and the counts of files that a program did not count."""
+"""Counting the games in imported files, and in output files for which the program gave no count."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from statemachine.types import Output
 from tests.support.state_machine import digest_of
 
 SQUARE = "square8_2p"
-#: of a template whose program writes lines that nobody else reads
+#: Output rule for a program that writes its own line format.
 LINES = OutputRule("*.txt", "games", count="lines", unit="games")
 
 
@@ -37,7 +37,7 @@ def game(*moves: int, board: str = "square8", **more: object) -> str:
 
 
 def database(path: Path, *games: tuple[str, list[str]], wal: bool = False) -> sqlite3.Connection:
-    """Games by their board and moves, in tables as RingRift has them."""
+    """Create a database with RingRift's schema from (board, moves) pairs."""
     made = sqlite3.connect(path)
     made.execute(f"PRAGMA journal_mode={'WAL' if wal else 'DELETE'}")
     made.execute("CREATE TABLE games (game_id TEXT, board_type TEXT, num_players INTEGER)")

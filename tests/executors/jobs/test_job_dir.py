@@ -130,7 +130,7 @@ def test_what_a_program_made_read_only_is_deleted_and_what_its_links_lead_to_is_
         base.chmod(0o777)
         before = os.geteuid()
         if before == 0:
-            os.seteuid(65534)  # permissions hold nobody up who is root
+            os.seteuid(65534)  # Root bypasses file permissions.
         try:
             (base / "elsewhere").mkdir(mode=0o500)
             deep = base / "home" / "cache" / "deep"

@@ -1,4 +1,4 @@
-"""Secrets of programs: read from a file as people save it, and written nowhere."""
+"""Program secrets are read from files in common formats and are never written to disk."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ GIB = 1 << 30
 
 @pytest.fixture
 def groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty tree of groups, on a machine of 64 cores."""
+    """Create an empty cgroup tree on a machine with 64 cores."""
     monkeypatch.setattr(cgroups, "MOUNT", tmp_path / "fs")
     monkeypatch.setattr(cgroups, "MEMBERSHIP", tmp_path / "membership")
     monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(64)), raising=False)
@@ -20,7 +20,7 @@ def groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def have(groups: Path, membership: str, **texts: str) -> None:
-    """Files of the tree: `a__b` is the file b in the folder a."""
+    """Write files into the cgroup tree; the keyword `a__b` means the file `a/b`."""
     (groups / "membership").write_text(membership)
     for name, text in texts.items():
         path = groups / "fs" / name.replace("__", "/").replace("_dot_", ".")

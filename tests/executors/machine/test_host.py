@@ -1,4 +1,4 @@
-"""Facts of the machine."""
+"""Host resources, boot ID and boot clock."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ from tests.executors.memory import eventually
 
 
 def at(text: str) -> datetime:
-    """A time of the week that begins on Monday, 21 December 2026, such as `Tue 07:59`."""
+    """Parse a time such as `Tue 07:59` in the week that starts on Monday, 21 December 2026."""
     day, time = text.split()
     number = next(n for n, name in enumerate(DAYS) if name.startswith(day.lower()))
     return datetime.fromisoformat(f"2026-12-{21 + number} {time}")

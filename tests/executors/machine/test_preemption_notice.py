@@ -1,4 +1,4 @@
-"""A provider that takes the machine away, and the jobs then."""
+"""Detection of a cloud provider's preemption notice, and its effect on running jobs."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ from tests.executors.memory import eventually
 
 @contextmanager
 def metadata(status: int, text: str, name: str = "", google: bool = False) -> Iterator[tuple[str, list[str | None]]]:
-    """A provider's metadata server on loopback: its URL, and the headers for providers that it was asked with.
+    """Run a fake metadata server on loopback. Yield its URL and the provider-specific request headers it received.
 
-    `name` is what it calls this machine, `google` whether it answers as Google's does.
+    `name` is the machine name that the server reports. If `google` is true, the server responds like Google's.
     """
     flavors: list[str | None] = []
 
@@ -110,7 +110,7 @@ def test_a_url_that_answers_with_something_else_than_a_no_is_a_notice(status: in
 
 
 def azure(*events: tuple[str, str, str]) -> str:
-    """Azure's answer with events: type, machine, when."""
+    """Build an Azure response from (event type, machine, time) tuples."""
     listed = [
         {"EventId": "1", "EventStatus": "Scheduled", "EventType": kind, "Resources": [machine], "NotBefore": at}
         for kind, machine, at in events
@@ -118,7 +118,7 @@ def azure(*events: tuple[str, str, str]) -> str:
     return json.dumps({"DocumentIncarnation": 1, "Events": listed}, indent=1)
 
 
-#: a part of the names of tests, which are the same in all processes that run them
+#: A fixed date, because it appears in test IDs, which must match across test workers.
 LATER = "Fri, 01 Jan 2100 00:00:00 GMT"
 
 
@@ -183,11 +183,11 @@ def test_time_left_is_counted_from_the_first_look_where_the_provider_does_not_sa
 
 
 class Amazon(http.server.BaseHTTPRequestHandler):
-    """Metadata for those who have a token, as Amazon provides it."""
+    """A fake Amazon metadata server that requires a token."""
 
     asked: list[str]
     token = "t1"
-    #: whether the answer with the token arrives; in a container it does not
+    #: Whether the token response reaches the client; inside a container it does not.
     reached = threading.Event()
 
     def do_PUT(self) -> None:

@@ -51,7 +51,7 @@ class Kept:
         until(lambda: log.exists() and text in log.read_text())
 
     def set_lease(self, seconds: float) -> float:
-        """Let the lease end in so many seconds, and return its end."""
+        """Set the lease to expire after `seconds` and return the expiry time."""
         ends_at_s = shim.boot_s() + seconds
         shim_client.renew(self.folder, ends_at_s)
         os.kill(self.identity.pid, signal.SIGCHLD)  # wakes the shim, which otherwise reads the lease once a second
@@ -433,7 +433,7 @@ def test_programs_and_a_node_that_begins_anew_have_the_limit_of_open_files_that_
     keep: Keep, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    monkeypatch.setattr(process_control, "OPEN_FILES", 300)  # the process has more by now
+    monkeypatch.setattr(process_control, "OPEN_FILES", 300)  # The process has raised its limit since then.
     kept = keep(LIMITS)
     kept.ended()
     assert (kept.folder / "stdout.log").read_text().split()[0] == "300"

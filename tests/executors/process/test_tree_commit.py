@@ -1,4 +1,4 @@
-"""The commit of a source tree that stays in place: known to the result of each job, and cheap."""
+"""Each job result records the Git commit of its in-place source tree, with few calls to Git."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def tree(tmp_path: Path) -> Path:
 
 
 class Copies:
-    """Makes the copies of jobs, and counts the questions to git."""
+    """Creates per-job copies of the tree and counts the calls to Git."""
 
     def __init__(self, tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.tree, self.asked, self._made = tree, 0, 0

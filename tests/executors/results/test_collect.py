@@ -1,4 +1,4 @@
-"""Counts in files, and progress and results of programs that know nothing of the workload contract."""
+"""Counting records in output files, and progress and results of programs that do not use the workload contract."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_rows_that_a_killed_writer_left_in_its_log_count_and_end_up_in_the_file(
     writer.execute('CREATE TABLE "odd ""name" (a)')
     writer.executemany('INSERT INTO "odd ""name" VALUES (?)', [(n,) for n in range(5)])
     writer.commit()
-    for suffix in ("", "-wal"):  # what a kill leaves: no checkpoint, no clean close
+    for suffix in ("", "-wal"):  # The files as a kill leaves them, without a WAL checkpoint or clean close.
         Path(f"{path}{suffix}").write_bytes(Path(f"{live}{suffix}").read_bytes())
     writer.close()
     assert count(path, 'rows:odd "name') == 5

@@ -140,7 +140,7 @@ def test_an_end_that_nobody_of_the_cluster_brought_about_is_excused_by_evidence_
 
 
 BELOW = "Compile with `TORCH_USE_CUDA_DSA` to enable device-side assertions."
-#: last words, as the libraries write them, and the class that NVIDIA's documents give them
+#: Error output as libraries print it, and its failure class according to NVIDIA's documentation.
 GPU_WORDS = [
     ("RuntimeError: CUDA error: device-side assert triggered", "user"),
     ("torch.AcceleratorError: CUDA error: an illegal memory access was encountered", "user"),

@@ -1,4 +1,4 @@
-"""What the system and SQLite say of a disk is told from damage, and said with what to do."""
+"""Disk errors from the OS and SQLite are distinguished from corruption and reported with a remedy."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def said_by_sqlite(code: int) -> sqlite3.Error:
 def test_what_a_disk_cannot_do_now_is_named_and_passes(
     number: int, named: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # SQLite says `disk I/O error` for all of them: the system is asked.
+    # SQLite reports `disk I/O error` in all these cases, so the cause is obtained from the OS.
     monkeypatch.setattr(disk_errors, "find_trouble", lambda path: DiskTrouble(number, path, ""))
     for error in (OSError(number, os.strerror(number)), said_by_sqlite(sqlite3.SQLITE_IOERR_WRITE)):
         trouble = trouble_with(Path("/there/file"), error)

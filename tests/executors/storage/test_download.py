@@ -1,4 +1,4 @@
-"""One download from sources that break off, send other bytes or too many, and onto a disk that is full."""
+"""Downloads from sources that disconnect or send wrong or excess bytes, and downloads to a full disk."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ STEP = 10_000
 
 
 class Bytes:
-    """A source that breaks off after so many bytes, each time."""
+    """A source that disconnects after a fixed number of bytes on every request."""
 
     def __init__(self, data: bytes = DATA, breaks_after: int = 10**9) -> None:
         self.data, self.breaks_after = data, breaks_after

@@ -1,4 +1,4 @@
-"""Files of a project in one tar, and back: all that matters comes along, and nothing leaves the folder."""
+"""Packing and unpacking a project as a tar archive preserves its files and never escapes the folder."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def archive(*members: tarfile.TarInfo) -> bytes:
         [member("out", ".."), member("out/evil")],
         [member("out", ".."), member("out/evil", "target")],
         [member("here", "."), member("out", "here/..")],
-        # the first leads out only once the second exists
+        # The first link escapes the folder only after the second link exists.
         [member("out", "later/.."), member("later", "."), member("out/evil", "target")],
         [member("twice"), member("twice")],
         [member("file"), member("file/below")],

@@ -1,4 +1,4 @@
-"""Numbers in texts, the text that people see, and the figures of a summary."""
+"""Parsing numbers in text, removing terminal codes, and extracting the values of a summary."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from statemachine.settings.templates import Template
 from statemachine.types import MAX_COUNT
 
 counts = st.integers(0, MAX_COUNT)
-#: what stands between thousands, and a decimal sign that goes with it
+#: Pairs of thousands separator and decimal separator.
 STYLES = [(",", "."), (".", ","), (" ", ","), ("\u00a0", ","), ("\u202f", ","), ("'", "."), ("\u2019", "."), ("_", ".")]
 PLAYERS = {"participant_a": "heuristic", "participant_b": "random"}
 texts = st.text(st.sampled_from("0123456789.,_' \u2009-+\u2212eEkMGiB%naif")) | st.text()

@@ -1,4 +1,4 @@
-"""What counts as a loss, in lines and rows as programs write them, and how their steps are counted."""
+"""Extracting losses and step numbers from program output and from rows of files."""
 
 from __future__ import annotations
 

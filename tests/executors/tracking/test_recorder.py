@@ -1,4 +1,4 @@
-"""The losses of a running program: read from what it writes and prints, kept over restarts, thinned when it is long."""
+"""Recording a running program's losses from its files and output, across restarts, with downsampling of long runs."""
 
 from __future__ import annotations
 

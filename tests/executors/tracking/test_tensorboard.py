@@ -1,4 +1,4 @@
-"""Event files: read back by a reader of their own format, and whole again after any damage."""
+"""TensorBoard event files: verified with an independent reader, and repaired after any corruption."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ POINTS = [
 
 
 def crc32c(data: bytes) -> int:
-    """Bit by bit, as RFC 3720 describes it."""
+    """Compute CRC-32C bit by bit, as described in RFC 3720."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc ^= byte
@@ -37,7 +37,7 @@ def masked(data: bytes) -> int:
 
 
 def records(data: bytes) -> Iterator[bytes]:
-    """The records of a file, as strictly as TensorFlow reads them."""
+    """Yield the records of a file, validating them as strictly as TensorFlow does."""
     while data:
         length, check = struct.unpack("<QI", data[:12])
         assert check == masked(data[:8])

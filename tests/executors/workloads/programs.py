@@ -1,4 +1,4 @@
-"""Starting a workload the way the executor does: as a program, with a folder and a signal."""
+"""Helpers that run a workload as the executor does: as a process with a job folder, stopped by a signal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Drop-k once more, one position at a time, written from the geometry of real boards and sharing no code."""
+"""An independent, unbatched implementation of Drop-k, based on the geometry of real boards."""
 
 from __future__ import annotations
 

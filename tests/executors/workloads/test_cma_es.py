@@ -1,4 +1,4 @@
-"""The optimizer of searches: what it answers to a question, as a function and as a program."""
+"""The CMA-ES optimizer for parameter searches, tested as a function and as a program."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ MIXED = (
 
 
 def found(search: StartSearch, cost, generations: int) -> tuple[float, tuple[str, ...]]:
-    """The best candidate after some generations."""
+    """Return the best candidate after the given number of generations."""
     question, best = Question(search, 1), (math.inf, ())
     for generation in range(2, generations + 2):
         answer = cma_es.answer(question)

@@ -12,7 +12,8 @@ from tests.executors.workloads.test_search import after, compiled
 def test_the_heuristic_wins_when_it_can_and_blocks_when_it_must() -> None:
     game = games.load("connect4_2p")
     engine = Heuristic(game, np.random.default_rng(0))
-    # To move with three in column 0 each; then one that must stop column 6 and one free to choose.
+    # First, each player to move has three discs in column 0. Then one position must block column 6 and one has a free
+    # choice.
     wins = after(game, *[[0, 1, 0, 1, 0, 1]] * 20)
     assert engine.decide(wins).action.tolist() == [0] * 20
     blocks = after(game, *[[6, 1, 6, 2, 6]] * 20)
@@ -31,7 +32,7 @@ def test_the_heuristic_prefers_the_middle_of_an_empty_board() -> None:
 def test_the_heuristic_of_three_players_stops_the_next_seat() -> None:
     game = games.load("hex8_3p")
     engine = Heuristic(game, np.random.default_rng(0))
-    # Seat 0 spread out, seat 1 has three in column 4; seat 0 must close it.
+    # Seat 1 has three discs in column 4, so seat 0, whose discs are scattered, must block it.
     state = after(game, *[[0, 4, 8, 1, 4, 8, 7, 4, 6]] * 10)
     assert engine.decide(state).action.tolist() == [4] * 10
 

@@ -73,7 +73,7 @@ def test_a_model_against_itself_without_randomness_wins_as_often_as_it_loses(tmp
     model = str(tmp_path / "m" / "out" / "model.pt")
     search = ["--engine", "gumbel-mcts", "--simulations", "2", "--groups", "8"]
     found = run(tmp_path, "--config", "connect4_2p", "--a", model, "--b", model, *search)
-    # One engine without noise plays both games of a pair alike, so every pair is shared.
+    # A deterministic engine plays both games of a pair identically, so every pair is tied.
     assert found["histogram"] == [0, 0, 8, 0, 0]
     assert run(tmp_path, "--config", "connect4_2p", "--a", model, "--b", model, *search) == found
 

@@ -1,4 +1,4 @@
-"""The built-in program that people play against, with a real net."""
+"""The built-in program for interactive play, with a real network."""
 
 from __future__ import annotations
 

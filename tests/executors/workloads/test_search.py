@@ -15,7 +15,7 @@ from executors.workloads.search import IMPOSSIBLE, Evaluation, Evaluator, Gumbel
 
 
 def flat(game: DropK) -> Callable[[Drop], Evaluation]:
-    """An evaluator that knows the rules and nothing else."""
+    """Return an evaluator that uses only the game rules."""
 
     def evaluate(state: Drop) -> Evaluation:
         legal = game.legal(state)
@@ -26,7 +26,7 @@ def flat(game: DropK) -> Callable[[Drop], Evaluation]:
 
 
 def even(game: DropK) -> Network:
-    """A network without an opinion."""
+    """Return a network with uniform outputs."""
 
     def answer(observation: Array) -> tuple[Array, Array]:
         shape = len(observation), game.players
@@ -36,13 +36,13 @@ def even(game: DropK) -> Network:
 
 
 def compiled(network: net.Net) -> Compiled:
-    """The network as a job on a CPU plays it."""
+    """Compile the network as a CPU job would."""
     weights = {name: value.numpy() for name, value in network.state_dict().items()}
     return Compiled(games.load(network.spec.config), weights, network.spec, threads=1)
 
 
 def after(game: DropK, *lines: list[int]) -> Drop:
-    """Positions after these columns; one game a line, all of one length."""
+    """Return the positions after playing the given columns. Each list is one game, and all have the same length."""
     state = game.start(len(lines))
     for action in np.array(lines).T:
         state = game.step(state, action)
@@ -87,7 +87,7 @@ def test_with_three_players_each_seat_wants_its_own_win() -> None:
     search = GumbelSearch(game, flat(game), 32)
     found = search.run(state, quiet(game, state))
     assert found.action.tolist() == [2]
-    # Seat 0 elsewhere: seat 1 wins for itself rather than stopping seat 2.
+    # After seat 0 plays elsewhere, seat 1 takes its own win instead of blocking seat 2.
     state = game.step(state, np.array([0]))
     assert search.run(state, quiet(game, state)).action.tolist() == [4]
 

@@ -74,10 +74,10 @@ def test_every_recorded_game_can_be_followed_ply_by_ply_to_its_score(tmp_path: P
         discs = (rows.observation >= 2).sum((1, 2))
         assert 0 <= discs[0] <= 3
         assert (np.diff(discs) == 1).all()
-        # The seats take turns: what the mover will have scored is, one ply on, the last seat's.
+        # Scores are relative to the player to move, so that player's score appears in the last seat one ply later.
         for ply in range(1, len(rows)):
             assert np.array_equal(rows.score[ply], np.roll(rows.score[ply - 1], -1))
-        # A full column, one without a landing cell, is no target.
+        # A full column has no landing cell and must not be a policy target.
         landing = (rows.observation == 1).any(1)
         assert (rows.policy[~landing] == 0).all()
 

@@ -12,7 +12,7 @@ from tests.bench import connect_four
 
 
 def exhaustive(game: DropK, state: Drop) -> float:
-    """What the mover scores, by the game's own rules and without any cut."""
+    """Return the score of the player to move by exhaustive search, using the game's rules and no pruning."""
     if game.done(state)[0]:
         return float(game.scores(state)[0, game.mover(state)[0]])
     actions = np.flatnonzero(game.legal(state)[0])

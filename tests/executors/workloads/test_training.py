@@ -23,7 +23,7 @@ SMALL = ["--config", "connect4_2p", "--channels", "8", "--blocks", "1", "--batch
 
 
 class StopAfter(StopSignal):
-    """Asks to stop at the n-th look."""
+    """A stop signal that fires on the nth check."""
 
     def __init__(self, looks: int) -> None:
         super().__init__()
@@ -56,7 +56,7 @@ def test_the_losses_fall_on_heuristic_games(tmp_path: Path, shard: Path, lines: 
     last = found["metrics"]
     assert found["counts"] == {"steps": 120, "samples": 120 * 32}
     assert found["outputs"] == [{"path": "model.pt", "kind": "model", "counts": {"steps": 120}}]
-    # Knowing nothing costs log 7 for the policy and log 2 for the score.
+    # A uniform prediction has a policy loss of log 7 and a score loss of log 2.
     assert float(last["policy_loss"]) < math.log(7) - 0.1
     assert float(last["validation_policy_loss"]) < math.log(7) - 0.1
     assert float(last["value_loss"]) < math.log(2) + 0.01
@@ -94,7 +94,7 @@ def test_a_loss_stands_beside_that_of_the_best_constant_guess(shard: Path) -> No
     game = games.load("connect4_2p")
     window = Window.load(game, [shard], 0.3, torch.device("cpu"))
     found = training.validate(net.untrained(game, NetSpec(game.key, 4, 0), 1), window)
-    # An untrained net guesses evenly.
+    # An untrained network predicts a uniform distribution.
     assert float(found["validation_policy_loss"]) == pytest.approx(math.log(7), abs=1e-3)
     assert float(found["validation_value_loss"]) == pytest.approx(math.log(2), abs=1e-3)
     assert float(found["constant_policy_loss"]) < math.log(7)
@@ -197,7 +197,7 @@ def test_of_a_large_window_few_positions_are_judged_from_its_first_games_to_its_
 def test_an_epoch_deals_every_position_once_and_mirrors_about_half() -> None:
     game = games.load("connect4_2p")
     rows = positions(600)
-    # An asymmetric mark that survives the mirror as "moved", and a name in the score.
+    # Add an asymmetric marker that reveals mirroring, and store a row identifier in the score.
     rows.observation[:] = 0
     rows.observation[:, 0, 0] = 2
     rows.policy[:] = np.eye(7, dtype=np.float16)[0]

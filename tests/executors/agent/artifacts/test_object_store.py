@@ -1,4 +1,4 @@
-"""A bucket as a holder of files, against an S3-compatible server on loopback."""
+"""Artifact storage in a bucket, tested against an S3-compatible server on loopback."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transfers with a bucket that is slow, breaks off or falls silent. The product's times are scaled down."""
+"""Transfers with a bucket that is slow, disconnects or stops responding. Timeouts are scaled down."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
 
 
 def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
-    """Return a store that gives up after half a second of silence."""
+    """Return a store with an inactivity timeout of half a second."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(object_store, "SILENCE", timedelta(seconds=0.5))
         return store(bucket, folder)
@@ -47,10 +47,10 @@ def impatient_store(bucket: SlowBucket, folder: Path) -> S3ObjectStore:
 
 def test_a_download_takes_as_long_as_it_takes_while_bytes_arrive(bucket: SlowBucket, tmp_path: Path) -> None:
     bucket.objects[KEY] = DATA
-    bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s, over twice the silence that is borne
+    bucket.step_bytes, bucket.pause_s = 100_000, 0.08  # 1.2 s in total, more than twice the inactivity timeout.
     assert asyncio.run(brought(impatient_store(bucket, tmp_path), DIGEST, tmp_path / "target", len(DATA)))
     assert (tmp_path / "target").read_bytes() == DATA
-    # A busy machine may be silent for that long once; a bound on the length would break it off again and again.
+    # A busy machine may cause one timeout; a limit on the total duration would interrupt the download repeatedly.
     assert sum(one.startswith("GET bytes") for one in bucket.asked) <= 1
 
 
@@ -121,7 +121,7 @@ async def test_a_fetch_from_the_bucket_goes_on_with_what_an_earlier_one_brought(
         bucket.step_bytes = 300_000
         partial = blobs.partial / f"fetch-{DIGEST}"
         while not partial.exists() or not partial.stat().st_size:
-            # On a busy machine the first ones may end before anything has come.
+            # On a busy machine, the first attempts may fail before any bytes arrive.
             with pytest.raises(FetchFailed):
                 await transfers.fetch_once(DIGEST, len(DATA), (), [("n1", "")])
         bucket.silent_after = None
@@ -194,7 +194,8 @@ def test_a_service_without_conditional_writes_keeps_files_of_one_cluster_too(
     with pytest.raises(StoreMisconfigured, match=r"\bc1\b"):
         asyncio.run(S3ObjectStore(place, "c2").delete(DIGEST))
 
-    # Where both signed at the same moment, the last one owns the prefix; the other learns it before it deletes.
+    # If two clusters claim the prefix concurrently, the last write wins; the other cluster detects this before
+    # deleting.
     bucket.objects["ringrift-cluster"] = b"c2"
     with pytest.raises(StoreMisconfigured, match=r"\bc2\b"):
         asyncio.run(ours.check_owner())

@@ -1,4 +1,4 @@
-"""Programs that people play against, as real processes."""
+"""Game engines for interactive play, run as real processes."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_a_program_that_thinks_for_too_long_is_ended(start: Starts, monkeypatch:
 
 
 def test_long_games_are_asked_for_whole(tmp_path: Path, start: Starts) -> None:
-    """They are longer than what a pipe holds."""
+    """These games exceed the pipe buffer."""
     program = start("import json; print(json.dumps({'board': [str(len(json.loads(input())['moves']))]}))")
     (turn,) = program.play(["x" * 90] * 5_000, 1)
     assert turn.board == ("5000",)

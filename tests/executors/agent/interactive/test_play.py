@@ -1,4 +1,4 @@
-"""People who play against models of a node share its two programs."""
+"""Users who play against models on a node share its two engine processes."""
 
 from __future__ import annotations
 

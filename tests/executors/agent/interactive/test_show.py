@@ -1,4 +1,4 @@
-"""Who looks at games of a node shares its two programs, and what they have read."""
+"""Users who view games on a node share its two viewer processes and their cached results."""
 
 from __future__ import annotations
 

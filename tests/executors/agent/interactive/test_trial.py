@@ -1,4 +1,4 @@
-"""The shipped templates against stand-ins with the same command lines and habits, each a real process."""
+"""Runs the bundled job templates against stub scripts with the same arguments and behavior, as real processes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def shipped(name: str) -> Template:
 
 
 def inputs_of(where: Path) -> dict[str, Path]:
-    """One of each file that a shipped template may ask for."""
+    """Return one file for each input that a bundled template may require."""
     made = {
         name: where / name for name in ("data", "init", "games-0", "games-1", "games_jsonl", "model", "nnue", "a", "b")
     }
@@ -53,7 +53,7 @@ def inputs_of(where: Path) -> dict[str, Path]:
 
 
 def attempt(where: Path, template: Template, stop_when: str = "", **more: str) -> Report:
-    """`stop_when`: it is told to stop once it has said this."""
+    """Run a template. If `stop_when` is set, stop the program once it prints that text."""
     environment = dict(os.environ) | {k: more.pop(k) for k in list(more) if k.startswith("STAND_IN")}
     files = where / "files"
     files.mkdir()
@@ -536,7 +536,7 @@ def test_a_daemon_that_a_script_leaves_in_its_first_moment_is_ended_with_it(tmp_
         "(setsid env -i sh -c 'echo $$ > out/child; exec sleep 600' &)\n"
         "while [ ! -s out/child ]; do sleep 0.01; done; echo 1 > out/a.jsonl"
     )
-    for number in range(4):  # its parent ends within a millisecond or two, and who adopts it is decided then
+    for number in range(4):  # The daemon's parent exits within 1 or 2 ms, and reparenting is decided then.
         trial = Trial(tmp_path / str(number), Template(argv=("sh", "-c", script), outputs=(GAMES,)), {}, {})
         assert trial.run().verdict == "completed"
         assert process_control.start_ticks(int((trial.folder.out / "child").read_text())) == 0

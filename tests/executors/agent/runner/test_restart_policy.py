@@ -1,4 +1,4 @@
-"""Whether a program that failed is started again, and after how long."""
+"""Whether a failed program is restarted, and after what delay."""
 
 from __future__ import annotations
 

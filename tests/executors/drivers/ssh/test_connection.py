@@ -1,4 +1,4 @@
-"""One connection to a host: who is trusted, and what its far end answers."""
+"""An SSH connection to a host: host key verification, authentication and the remote server's responses."""
 
 from __future__ import annotations
 
@@ -145,11 +145,11 @@ async def test_a_host_without_linux_is_named_in_the_log(
 async def test_requests_that_are_cut_while_they_are_sent_fail_once(server: Sshd, tmp_path: Path) -> None:
     link = await SshConnection.open(door(server, tmp_path))
     calls = [asyncio.create_task(link.call("hello", bytes(1 << 20))) for _ in range(3)]
-    await asyncio.sleep(0)  # the first one writes, the others wait for it
+    await asyncio.sleep(0)  # The first request writes; the others wait for it.
     link.abort("cut-marker")
     errors = await asyncio.gather(*calls, return_exceptions=True)
     assert {str(error) for error in errors} == {"cut-marker"}
     calls.clear()
     del errors
-    gc.collect()  # asyncio reports an error that nobody has seen when it is collected
+    gc.collect()  # asyncio reports an unretrieved exception during garbage collection.
     await link.close()

@@ -1,4 +1,4 @@
-"""Jobs on hosts that have only an SSH server: the whole agent over a real one."""
+"""Jobs on agentless SSH hosts, tested with a complete agent and a real SSH server."""
 
 from __future__ import annotations
 
@@ -153,7 +153,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": number}, "outputs
 
 
 def ready(cluster: MemoryCluster, work: str) -> bool:
-    """Whether an item's backoff is over; lets the cluster clock go on."""
+    """Advance the cluster clock and return whether the item's backoff has expired."""
     cluster.apply()
     return cluster.state.work[work].ready_at_ms <= cluster.state.now_ms
 
@@ -168,7 +168,7 @@ open("result.json", "w").write(json.dumps({"counts": {"games": 1}}))
 
 @pytest.fixture
 def latin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Sshd]:
-    """A host whose texts are in Latin-1."""
+    """Yield a host that uses Latin-1."""
     for name, value in {**latin_1(tmp_path), "HOST_NAME": "J\udcf6rg"}.items():
         monkeypatch.setenv(name, value)
     made = Sshd("asyncssh", tmp_path / "sshd")

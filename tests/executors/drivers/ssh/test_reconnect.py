@@ -1,4 +1,4 @@
-"""Jobs on hosts whose connection is cut, whose server is killed, whose gateway is gone."""
+"""Jobs on SSH hosts when the connection drops or the SSH server or gateway is killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a driver of hosts takes from them, and what it lets alone."""
+"""The remote side of the SSH driver, and validation of the data that hosts return."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def test_what_is_sent_to_hosts_is_python_3_8_and_needs_the_standard_library_alon
             names = [a.name for a in node.names] if isinstance(node, ast.Import) else []
             names += [node.module or ""] if isinstance(node, ast.ImportFrom) else []
             roots = {found.split(".")[0] for found in names}
-            # psutil stands in for /proc on machines that are no Linux, which hosts without an agent are.
+            # psutil replaces /proc only on non-Linux systems, and agentless hosts always run Linux.
             assert roots <= sys.stdlib_module_names | {"executors", "psutil"}, name
 
 
@@ -181,7 +181,7 @@ def test_a_program_on_a_host_gets_secrets_that_no_file_has(post: HostServer, tmp
     deadline = time.monotonic() + 60
     while not (folder / "exit.json").exists():
         assert time.monotonic() < deadline
-        time.sleep(0.01)  # the end is told by a file alone
+        time.sleep(0.01)  # Only a file signals that the program has exited.
     assert (folder / "stdout.log").read_text() == "6\n"
     assert not [path for path in folder.rglob("*") if path.is_file() and b"s3cret" in path.read_bytes()]
 
@@ -340,7 +340,7 @@ async def test_an_output_comes_in_order_and_goes_on_where_it_stopped(here: str, 
         if op == "hash":
             return {"sha256": hashlib.sha256(data).hexdigest()}
         asked.append(fields["offset"])
-        for _ in range(fields["offset"] // 7 % 5):  # answers overtake each other
+        for _ in range(fields["offset"] // 7 % 5):  # Make responses arrive out of order.
             await asyncio.sleep(0)
         return {"body": data[fields["offset"] :][: fields["most"]]}
 

@@ -51,7 +51,7 @@ def home(tmp_path: Path, server: Sshd, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def configure(server: Sshd, home: Path, included: str) -> SshTarget:
-    """Write a configuration that includes a text. Only its UserKnownHostsFile has the key of the server."""
+    """Write an SSH configuration that includes `included`. Only its UserKnownHostsFile has the server's key."""
     (home / "included").write_text(included.format(port=server.port, key=server.key_file, home=home))
     (home / "config").write_text(f'UserKnownHostsFile {home}/absent "{home}/my hosts"\nInclude {home}/included\n')
     return SshTarget("box", 22, "", None, config=home / "config")

@@ -182,7 +182,7 @@ BROKEN = "raise SystemExit('RuntimeError: CUDA error: device-side assert trigger
 
 
 async def test_a_template_with_a_bug_drains_no_gpu_until_it_works_on_another(tmp_path: Path, driver: Driver) -> None:
-    """Real programs fail on a GPU; whether one of them drains it is decided by what the cluster knows of others."""
+    """Real programs fail on a GPU; their results on other GPUs determine whether this GPU is drained."""
     looking = AgentOptions(upkeep_every_s=0.05, tick_s=0.1, disk_floor=DiskFloor(0.0, 0))
 
     driver.plays("device uuid=GPU-0", "device uuid=GPU-1")
@@ -215,11 +215,11 @@ def reading(used: int, *programs: tuple[int, int | None]) -> GpuReading:
 @pytest.mark.parametrize(
     ("look", "busy", "foreign"),
     [
-        (reading(1), False, 0),  # what a driver keeps for itself
+        (reading(1), False, 0),  # Memory reserved by the driver.
         (reading(9, (1, 8 * GIB)), True, 0),  # ours
-        (reading(9, (1, 4 * GIB), (2, 4 * GIB)), True, 4),  # ours and a stranger's
+        (reading(9, (1, 4 * GIB), (2, 4 * GIB)), True, 4),  # Our job and a foreign process.
         (reading(9, (2, 8 * GIB)), False, 8),
-        (reading(9, (2, None)), True, 0),  # it may be ours, by the pid of another namespace
+        (reading(9, (2, None)), True, 0),  # Possibly our job, with a PID from another namespace.
         (reading(9, (2, None)), False, 9),
         (reading(30), True, 0),  # a container without a list of programs
         (reading(30), False, 30),

@@ -11,7 +11,7 @@ from statemachine.types import Gpu
 
 
 class Machine:
-    """Two GPUs with the same utilization, of which jobs get the first."""
+    """Two GPUs with the same utilization. Jobs are assigned to the first."""
 
     def __init__(self, limit_s: float = 900) -> None:
         self.tracker, self.now_s, self.limit_s = IdleGpus(), 1e6, limit_s

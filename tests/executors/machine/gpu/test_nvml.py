@@ -80,7 +80,7 @@ def test_a_reading_has_load_heat_power_errors_slow_clocks_and_programs(driver: D
 
 
 FAULTS = [
-    ("ecc=3", ""),  # contained, or long ago: the recovery action says when it matters
+    ("ecc=3", ""),  # Contained or old errors; the recovery action shows when they matter.
     ("recovery=1", f"recovery: .*{RECOVERIES[1]}"),
     ("recovery=2", f"recovery: .*{RECOVERIES[2]}"),
     ("recovery=99", "recovery: .*99"),
@@ -88,7 +88,7 @@ FAULTS = [
     ("margin=-7", ""),
     ("heat=101", "temperature: .*100"),
     ("remap=1", "row remapping: "),
-    ("pending=1", ""),  # new jobs run on it as ever; the row is remapped with the next reset
+    ("pending=1", ""),  # New jobs run normally; the row is remapped at the next reset.
     ("pages=1", "pages: "),
     ("lost=1", "lost: "),
     ("heat=99 throttle=4", ""),
@@ -161,7 +161,7 @@ def test_a_machine_without_a_driver_has_no_gpus_and_says_why(
 
 def test_a_critical_event_is_told_once(driver: Driver, gpus: NvmlScanner) -> None:
     driver.plays("device uuid=GPU-0")
-    gpus.scan()  # the first look only asks for events
+    gpus.scan()  # The first scan only subscribes to events.
     driver.plays("device uuid=GPU-0", "event gpu=GPU-0 xid=79 number=1")
     assert gpus.scan().xids == (("GPU-0", 79),)
     assert gpus.scan().xids == ()
@@ -284,7 +284,7 @@ def test_a_divided_device_is_offered_by_its_parts_and_lost_with_them(
     assert (scan.readings or {})["MIG-a"].processes == ((7, GIB),)
     driver.plays("device uuid=GPU-0 mig=1 lost=1", *parts, "device uuid=GPU-1")
     assert fault_kinds(gpus.scan()) == {"MIG-a": "lost", "MIG-b": "lost", "GPU-1": ""}
-    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")  # somebody made it whole again
+    driver.plays("device uuid=GPU-0", "device uuid=GPU-1")  # MIG was disabled on the device.
     assert faults(gpus.scan()) == {"GPU-0": "", "GPU-1": ""}
 
 
@@ -308,7 +308,7 @@ class ScriptedGpus(NvmlScanner):
 
 
 class Hanging(ScriptedGpus):
-    """A driver that answers when the test lets it."""
+    """A driver that blocks until the test releases it."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -16,7 +16,7 @@ DISTINCT_AFTER = [1, 7, 49, 238, 1120, 4263, 16422, 54859, 184275, 558186]  # oe
 
 
 def connect_four_code(state: Drop) -> Array:
-    """The exact 49-bit code of a position: in each column the first seat's discs below one closing bit."""
+    """Return a position's exact 49-bit code: per column, the first player's discs below one sentinel bit."""
     discs = (state.cells[:, :42].reshape(-1, 6, 7) == 1).astype(np.int64)
     rows, columns = np.arange(6)[:, None], np.arange(7)[None, :]
     own = (discs << (rows + 7 * columns)).sum((1, 2))
@@ -68,7 +68,7 @@ def test_the_batch_agrees_with_a_scalar_reference_player(key: str) -> None:
         actions = []
         for row in legal:
             open_columns = [a for a, fits in enumerate(row) if fits]
-            # Long games come from spreading out; a finished game gets any action and must ignore it.
+            # Spreading the moves produces long games. A finished game gets an arbitrary action and must ignore it.
             actions.append(generator.choice(open_columns) if open_columns else ply % game.actions)
         state = game.step(state, np.array(actions))
         for reference, row, action in zip(references, legal, actions, strict=True):

@@ -1,4 +1,4 @@
-"""What nets are told of lines, beside a count on the board of the reference player."""
+"""The line features given to networks, compared with a count on the reference player's board."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.executors.workloads.reference import ReferencePlayer
 
 
 def counted(player: ReferencePlayer) -> Counter[tuple[int, int, int]]:
-    """The weights of the lines through the free cells of each column, by column, seat after the mover, and kind."""
+    """Return the weights of the lines through each column's free cells, keyed by column, relative seat and kind."""
     landings = {player.landing(action) for action in range(len(player.files))}
     found = Counter[tuple[int, int, int]]()
     for x, y in player.board:

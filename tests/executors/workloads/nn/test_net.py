@@ -137,7 +137,7 @@ def test_the_copies_for_playing_agree_with_the_network_they_were_made_from(
             head.weight.uniform_(-0.2, 0.2)
         if rows:
             network.rows.uniform_(-1, 1)
-        # Running statistics away from zero and one, so that folding has something to fold.
+        # Move the running statistics away from 0 and 1, so that folding the normalization has an effect.
         for _ in range(5):
             network(observation)
         logits, log_scores = network.eval()(observation)

@@ -24,7 +24,7 @@ from tests.executors.memory import QUICK, MemoryCluster, eventually
 
 NEWEST = dataclasses.replace(OPTIONS, feature_level=4)
 OFTEN = replace(QUICK, checkpoint_ms=20)
-#: reports the checkpoint that it finds; without one it waits, and the test saves in its place
+#: Reports the checkpoint that it finds. Without a checkpoint it waits, and the test saves one on its behalf.
 RESUMES = f"""
 import json, os, sys
 if os.path.exists("checkpoint/step"):
@@ -48,7 +48,7 @@ def events(cluster: MemoryCluster, kind: str) -> list[dict[str, str]]:
 
 
 async def save(cluster: MemoryCluster, directory: Path, step: str) -> str:
-    """Save as a program would; returns the digest once the cluster knows it."""
+    """Save a checkpoint as a program would, and return its digest once the cluster has registered it."""
     before = kept(cluster)[:1]
     (directory.parent / "draft").write_text(step)
     (directory.parent / "draft").replace(directory / "step")
@@ -185,7 +185,8 @@ async def test_a_failed_upload_is_retried_and_a_stale_job_uploads_nothing(tmp_pa
         assert requested.count(digest) >= checkpoint_replication.REPORT_AFTER
         (runner,) = worker.agent.runners.values()
         current = runner.job
-        runner.job = replace(current, fence=current.fence + 1)  # its reports now carry a token that is not the job's
+        # The runner's reports now carry the wrong fencing token.
+        runner.job = replace(current, fence=current.fence + 1)
         (directory / "step").write_text("2")
         await eventually(lambda: runner.orders.disowned)
         runner.job = current

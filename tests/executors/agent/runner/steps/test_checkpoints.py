@@ -1,4 +1,4 @@
-"""Checkpoints on their way from attempt to attempt: on one node, and from one to another."""
+"""Passing checkpoints between attempts, on one node and across nodes."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from statemachine.settings import codec as settings_codec
 from tests.executors.agents import Node, node, program, run
 from tests.executors.memory import QUICK, MemoryCluster, eventually
 
-#: counts further on from its checkpoint, and keeps one when it is told to stop
+#: Continues counting from its checkpoint, and saves a checkpoint when asked to stop.
 COUNTS = """
 import json, os, signal, sys, time
 path = "checkpoint/count"
@@ -140,7 +140,7 @@ def test_work_goes_on_elsewhere_from_where_it_was_stopped(tmp_path: Path) -> Non
             cluster.must(StopJob(job.job, job.fence, "a test"))
             await eventually(lambda: cluster.work("w").status is WorkStatus.PENDING)
             await eventually(lambda: ready(cluster))
-        # The first node has a directory of its own, which is older than what the other one made of it.
+        # The first node's local checkpoint is older than the one that the second node saved.
         cluster.place("w", "n1")
         await eventually(lambda: cluster.work("w").status is WorkStatus.COMPLETED)
         assert cluster.work("w").metrics == {"count": "2"}

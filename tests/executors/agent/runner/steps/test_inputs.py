@@ -15,7 +15,7 @@ from tests.executors.memory import MemoryCluster, eventually
 
 
 def known(cluster: MemoryCluster, data: bytes, address: str) -> str:
-    """A file that another node holds."""
+    """Register a file that is stored on another node."""
     digest = hashlib.sha256(data).hexdigest()
     if "n2" not in cluster.state.peers:
         cluster.must(JoinPeer("n2", 1, "boot-n2", "worker", address, PeerFacts()))

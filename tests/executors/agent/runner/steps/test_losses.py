@@ -1,4 +1,4 @@
-"""What an agent keeps of the losses of its jobs: while they run, over a crash of the node, and to their end."""
+"""An agent records training losses while a job runs, across a node crash, and until the job finishes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from executors.tracking.reader import LossFiles
 from tests.executors.agents import node, program, run
 from tests.executors.memory import eventually
 
-#: each step waits for a file of the test: a process of its own has nothing else to wait for
+#: Each step waits for a file that the test creates, which synchronizes the separate process with the test.
 TRAINS = """
 import os, time
 print("step 1 loss 0.5", flush=True)

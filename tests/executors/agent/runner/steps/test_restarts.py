@@ -1,4 +1,4 @@
-"""Programs that fail and are started again on their node, as real processes."""
+"""Restarting failed programs on the same node, with real processes."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def test_a_program_that_fails_twice_and_then_does_well_is_one_job_that_cou
         folders = [f"w.1-{job.fence}", f"w.1-{job.fence}.1", f"w.1-{job.fence}.2"]
         assert starts(tmp_path) == folders, "each in a folder of its own"
         assert work.metrics == {"steps": "123"}, "and from the checkpoint of the one before"
-        # They go once the report is answered.
+        # The output folders are deleted after the report is acknowledged.
         await eventually(lambda: not any((tmp_path / "jobs" / name / "out").exists() for name in folders))
         assert one.cluster.state.peers["n1"].failures == 0
         status = one.agent.status()
@@ -142,7 +142,7 @@ async def test_a_program_whose_gpu_is_drained_goes_on_elsewhere(tmp_path: Path) 
 
 
 def fail_others(one: Node, job: Job) -> None:
-    """Let so much fail on the node that it is held back."""
+    """Fail enough jobs on the node that it is put on hold."""
     one.cluster.must(ChangeSetting("limits", '{"failures_before_hold":1}'))
     one.cluster.add("other", "t")
     other = one.cluster.place("other", "n1")
